@@ -11,8 +11,9 @@ mod ledger;
 mod points;
 mod receive;
 mod rehearsal;
+mod tally;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -59,6 +60,7 @@ pub struct GroupCopy {
     deletions: Mutex<Deletions>,
     ledger: Mutex<Ledger>,
     history_error: Mutex<Option<String>>,
+    tail_obstacle: Mutex<Option<String>>,
     /// The number of threads that wait in [`Self::take_files`].
     waiting: AtomicUsize,
     /// Each [`PinnedPoint`] holds a clone.
@@ -105,6 +107,7 @@ impl GroupCopy {
             deletions: Mutex::new(Deletions::open(folder, &ledger)?),
             ledger: Mutex::new(ledger),
             history_error: Mutex::default(),
+            tail_obstacle: Mutex::default(),
             waiting: AtomicUsize::new(0),
             pins: Arc::default(),
         })
@@ -114,6 +117,12 @@ impl GroupCopy {
     #[must_use]
     pub fn cut(&self) -> Option<Cut> {
         lock(&self.ledger).cut.clone()
+    }
+
+    /// Why the last stream has sent no writes between its cuts, if its group should get them.
+    #[must_use]
+    pub fn tail_obstacle(&self) -> Option<String> {
+        lock(&self.tail_obstacle).clone()
     }
 
     /// The roots of the last cut that have these names.
@@ -164,7 +173,7 @@ impl GroupCopy {
         );
         let told = channel.send_now(&reply);
         drop(channel);
-        let _is_dropped_later = self.drop_journal_tail();
+        let _is_dropped_later = self.drop_uncommitted();
         if matches!(result, Err(CopyError::Peer(_))) {
             self.save_before_deletion()?;
         }
@@ -367,7 +376,7 @@ impl GroupCopy {
 
     /// Puts the last cut on the disk, and starts the journal again. Only the stream's thread may call it.
     fn empty_journal(&self, files: &mut Files) -> Result<JournalWriter, CopyError> {
-        self.drop_journal_tail()?;
+        self.drop_uncommitted()?;
         if self.catch_up(files)?.is_some() {
             return Err(CopyError::Busy);
         }
@@ -382,7 +391,7 @@ impl GroupCopy {
     }
 
     /// Frees the room of changes that have not become a cut. Only the stream's thread may call it.
-    fn drop_journal_tail(&self) -> Result<(), CopyError> {
+    fn drop_uncommitted(&self) -> Result<(), CopyError> {
         let path = self.folder.join(JOURNAL);
         let end = lock(&self.ledger).unapplied.end;
         if fs::metadata(&path).is_ok_and(|journal| journal.len() > end) {

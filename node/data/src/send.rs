@@ -9,24 +9,28 @@ mod clones;
 mod content;
 mod index;
 mod open_files;
+mod progress;
 mod recorder;
 mod round;
 mod source;
+pub(crate) mod tail;
 mod watcher;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use check::{Check, Pass};
 use dunlin_gossip::model::Lineage;
 use index::{Content, Copied};
 use open_files::OpenFiles;
+pub use progress::Progress;
 use recorder::Recorder;
 use round::Round;
 use source::Source;
+use tail::Tail;
 use watcher::{Hint, Watcher};
 
 use crate::blocks::choose_block_size;
@@ -36,7 +40,7 @@ use crate::manifest::Manifest;
 use crate::packing::Packer;
 use crate::root::{measure, read_mark, write_mark};
 use crate::tree::{Entry, Summary};
-use crate::wire::{Channel, Command, Commit, Reply};
+use crate::wire::{Abilities, Channel, Command, Commit, Reply};
 
 /// The longest freeze, unless the data's owner allows more.
 pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
@@ -48,6 +52,8 @@ const SETTLING: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(6);
 /// Files of this size are followed by write events while they are busy.
 const LARGE: u64 = 4 << 20;
+/// A renamed folder with fewer entries and blocks is sent again, because a rename costs the receiver two syncs.
+const MIN_RENAMED: u64 = 100;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
 const MAX_BACKLOG: u64 = 2 << 30;
 /// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
@@ -101,40 +107,6 @@ pub struct CutOutcome {
     pub history_error: Option<String>,
 }
 
-/// The progress of a [`Sender`], which other threads may read.
-#[derive(Debug, Default)]
-pub struct Progress {
-    total: AtomicU64,
-    copied: AtomicU64,
-    is_cancelled: AtomicBool,
-    /// How often a file was read only where write events said.
-    #[cfg(test)]
-    pub(crate) reads_by_range: AtomicU64,
-    #[cfg(test)]
-    pub(crate) reads_of_clones: AtomicU64,
-    /// Plants a bug: the sender reads the originals after the freeze.
-    #[cfg(test)]
-    pub(crate) ignores_clones: AtomicBool,
-}
-
-impl Progress {
-    /// The bytes that the first round has covered, and the bytes of the original at its start.
-    pub fn bytes(&self) -> (u64, u64) {
-        let total = self.total.load(Ordering::Relaxed);
-        (self.copied.load(Ordering::Relaxed).min(total), total)
-    }
-
-    /// Makes the sender fail at its next block or file.
-    pub fn cancel(&self) {
-        self.is_cancelled.store(true, Ordering::Relaxed);
-    }
-
-    fn advance(&self, bytes: u64) -> Result<(), CopyError> {
-        self.copied.fetch_add(bytes, Ordering::Relaxed);
-        if self.is_cancelled.load(Ordering::Relaxed) { Err(CopyError::Cancelled) } else { Ok(()) }
-    }
-}
-
 /// Sends cuts of folders and files to a [`GroupCopy`](crate::GroupCopy). It must not be used after an error.
 pub struct Sender {
     channel: Channel,
@@ -163,6 +135,17 @@ pub struct Sender {
     /// The checks of the entries that were written, and of all entries.
     passes: [Pass; 2],
     check: Check,
+    /// The last scan of the writers' files, and the time before it.
+    open_files: OpenFiles,
+    scanned_at: SystemTime,
+    /// True if a tail is to follow the next cut.
+    pub wants_tail: bool,
+    tail: Option<Tail>,
+    /// The reason for a missing tail that the receiver has heard last.
+    tail_obstacle: Option<String>,
+    #[cfg(test)]
+    pub(crate) omission: Option<tail::Omission>,
+    pub(crate) renames_from: u64,
     pub(crate) follows_from: Option<u64>,
     pub(crate) clones_from: fn(FileSystem) -> u64,
     pub(crate) settling: Duration,
@@ -207,6 +190,14 @@ impl Sender {
             passes: [Pass::later(false), Pass::later(true)],
             // The first cut compares everything.
             check: Check::Ended { was_asked: false },
+            open_files: OpenFiles::default(),
+            scanned_at: SystemTime::UNIX_EPOCH,
+            wants_tail: false,
+            tail: None,
+            tail_obstacle: None,
+            #[cfg(test)]
+            omission: None,
+            renames_from: MIN_RENAMED,
             follows_from: Some(LARGE),
             clones_from: FileSystem::min_clone_size,
             settling: SETTLING,
@@ -238,10 +229,20 @@ impl Sender {
         self.watcher = None;
     }
 
+    /// Works as with a receiver of version 0.3.0.
+    #[cfg(test)]
+    pub(crate) fn forget_abilities(&mut self) {
+        for source in &mut self.sources {
+            source.abilities = Abilities::decode(&[]);
+        }
+    }
+
     /// True if a change is known to wait. Some changes show only in a cut.
     #[must_use]
     pub fn has_changes(&self) -> bool {
-        self.watcher.as_ref().is_some_and(Watcher::has_events)
+        !self.is_committed
+            || self.sources.iter().any(Source::has_work)
+            || self.watcher.as_ref().is_some_and(Watcher::has_events)
     }
 
     /// Sends what has changed, while the application runs. The receiver does not count that as a cut.
@@ -249,6 +250,7 @@ impl Sender {
     /// # Errors
     /// A file cannot be read, or the receiver fails.
     pub fn send_changes(&mut self) -> Result<(), CopyError> {
+        self.scan_open_files(false)?;
         self.run_round(None, false).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
     }
 
@@ -274,7 +276,7 @@ impl Sender {
     /// # Errors
     /// A file cannot be read, the writers cannot be frozen, a check has found a missed write, or the receiver fails.
     pub fn cut(&mut self) -> Result<CutOutcome, CopyError> {
-        self.try_cut().map_err(|error| self.give_up(error))
+        self.cut_with_tail().map_err(|error| self.give_up(error))
     }
 
     /// Makes the last cut, has the receiver seal it, and returns its number. All writers must have stopped.
@@ -291,6 +293,10 @@ impl Sender {
         let mut previous = Duration::MAX;
         let mut moment = loop {
             let began = Instant::now();
+            // An empty cut rests on this scan. Otherwise it only spares the freeze work, as a tail has done already.
+            if previous == Duration::MAX && (self.is_committed || !self.has_tail()) {
+                self.scan_open_files(false)?;
+            }
             // After a failed freeze, the changes must not wait for a clone that may fail too.
             self.run_round(None, self.failed_freezes == 0)?;
             self.channel.flush()?;
@@ -367,6 +373,7 @@ impl Sender {
             }
         }
         let moment = Instant::now();
+        self.scan_open_files(false)?;
         self.run_round(None, false)?;
         if has_head_start {
             self.read_done()?;
@@ -406,24 +413,39 @@ impl Sender {
             settling: self.settling,
             deadline,
             may_postpone: deadline.is_some() && self.failed_freezes == 0 && self.freeze_limit == FREEZE_LIMIT,
-            open_files: OpenFiles::default(),
-            began: SystemTime::now(),
+            is_tail: false,
+            renames_from: self.renames_from,
+            open_files: &mut self.open_files,
+            began: self.scanned_at,
             selected: None,
             packer: Packer::default(),
         };
         (round, &mut self.sources)
     }
 
+    fn scan_open_files(&mut self, is_frozen: bool) -> Result<(), CopyError> {
+        if let Some(tail) = &mut self.tail {
+            tail.collect_events();
+        }
+        self.scanned_at = SystemTime::now();
+        self.open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
+        if let Some(tail) = &mut self.tail {
+            tail.on_scan(&self.open_files, is_frozen, &mut self.sources);
+        }
+        Ok(())
+    }
+
     /// Returns false if the deadline of the freeze has come first.
     fn run_round(&mut self, deadline: Option<Instant>, uses_clones: bool) -> Result<bool, CopyError> {
         let clones_from = uses_clones.then_some(self.clones_from);
-        let began = SystemTime::now();
-        let open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
+        if deadline.is_some() {
+            self.scan_open_files(true)?;
+        }
         let (round, sources) = self.begin_round(deadline);
         for followed in sources.iter_mut().filter(|_| deadline.is_some()).flat_map(|it| it.followed.values_mut()) {
             followed.on_freeze();
         }
-        let is_complete = Round { clones_from, open_files, began, ..round }.run(sources)?;
+        let is_complete = Round { clones_from, ..round }.run(sources)?;
         self.is_committed &= self.backlog == 0 && !self.sources.iter().any(Source::has_unsent);
         Ok(is_complete)
     }
@@ -512,12 +534,15 @@ impl Sender {
         for (number, bytes) in sizes.into_iter().enumerate() {
             self.channel.queue(&Command::Select(number as u32), &[]);
             self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
-            self.read_list(number)?;
+            self.sources[number].abilities = self.read_list(number)?;
+        }
+        if self.sources.iter().any(|source| source.abilities.takes_tails) {
+            self.channel.queue(&Command::TailObstacle(None), &[]);
         }
         self.check_marks()
     }
 
-    fn read_list(&mut self, root: usize) -> Result<(), CopyError> {
+    fn read_list(&mut self, root: usize) -> Result<Abilities, CopyError> {
         let mut blocks = Vec::new();
         loop {
             self.progress.advance(0)?;
@@ -528,7 +553,7 @@ impl Sender {
                     let copied = Copied { content, ..Copied::new(shape, attributes) };
                     self.sources[root].index.insert(&PathBuf::from(path), copied);
                 }
-                Reply::Done => return Ok(()),
+                Reply::Done => return Ok(Abilities::decode(&blocks)),
                 _ => return Err(CopyError::Protocol),
             }
         }

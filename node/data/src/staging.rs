@@ -89,6 +89,11 @@ impl Staging {
         &self.entry
     }
 
+    /// Opens an entry of the copy.
+    pub(crate) fn find(&self, path: &Path) -> Result<Option<Entry>, CopyError> {
+        self.entry.find(Path::new(DATA).join(path).components().as_path(), &self.path)
+    }
+
     pub(crate) fn sync(&self) -> Result<(), CopyError> {
         rustix::fs::syncfs(&self.folder).at(&self.path)
     }

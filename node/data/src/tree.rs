@@ -164,6 +164,18 @@ pub(crate) fn remove_below<T>(map: &mut BTreeMap<PathBuf, T>, path: &Path) -> Ve
     below.into_iter().filter_map(|other| map.remove_entry(&other)).collect()
 }
 
+/// The path that an entry has after a folder is renamed.
+pub(crate) fn rebase(path: &Path, from: &Path, to: &Path) -> PathBuf {
+    path.strip_prefix(from).map_or_else(|_| path.to_owned(), |rest| to.iter().chain(rest).collect())
+}
+
+/// Changes the keys of a map as the rename of a folder does.
+pub(crate) fn rename_below<T>(map: &mut BTreeMap<PathBuf, T>, from: &Path, to: &Path) {
+    for (path, value) in remove_below(map, from) {
+        map.insert(rebase(&path, from, to), value);
+    }
+}
+
 /// True if an entry was removed, or a folder above it was replaced by a file or a link.
 pub(crate) fn has_vanished(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))

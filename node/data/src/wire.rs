@@ -108,6 +108,33 @@ pub(crate) enum Command {
     WritePacked { offset: u64, length: u32, size: u32 },
     /// Asks the receiver to write its files to the disk now, so that the seal need not wait for that.
     Sync,
+    /// Declares that the changes so far make a state that the originals had. Needs [`Abilities::takes_tails`].
+    Gap,
+    /// Says why the sender has no tail although it should, if so. Needs [`Abilities::takes_tails`].
+    TailObstacle(Option<String>),
+    /// Gives a folder a name that is free. Needs [`Abilities::takes_renames`].
+    Rename { from: WirePath, to: WirePath },
+}
+
+/// The commands that a receiver takes for a root, beyond those of version 0.3.0.
+///
+/// They end the answer to [`Command::List`], as a block that no entry follows. A sender of 0.3.0 ignores that.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Abilities {
+    pub(crate) takes_tails: bool,
+    pub(crate) takes_renames: bool,
+}
+
+impl Abilities {
+    pub(crate) fn encode(self) -> Reply {
+        let index = u32::from(self.takes_tails) | u32::from(self.takes_renames) << 1;
+        Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
+    }
+
+    pub(crate) fn decode(blocks: &[Block]) -> Self {
+        let bits = blocks.first().map_or(0, |block| block.index);
+        Self { takes_tails: bits & 1 != 0, takes_renames: bits & 2 != 0 }
+    }
 }
 
 impl Command {

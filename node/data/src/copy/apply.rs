@@ -2,6 +2,7 @@
 //!
 //! A replay repeats commands whose effect, and that of later commands, may be on the disk already. That ends in the
 //! same state: a command that finds another entry than it did the first time is followed by that entry's removal.
+//! A rename stands between two barriers, so a replay finds either its old name or its result.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
@@ -59,6 +60,10 @@ impl Applier {
                     in_parent(staging, &path, |at| replace(at, || fs::hard_link(original, at)))
                 };
                 self.change(staging, &PathBuf::from(original), link).map(drop)
+            }
+            (Command::Rename { from, to }, _) => {
+                let rename = |old: &Path| in_parent(staging, to.as_ref(), |new| fs::rename(old, new));
+                self.change(staging, from.as_ref(), rename).map(drop)
             }
             (Command::Open(path, kind), _) => {
                 let path = PathBuf::from(path);

@@ -1,6 +1,6 @@
 //! The file in which changes wait until their cut is whole, and until the copy has them on its disk.
 //!
-//! Each cut ends with a checksum, so a crash leaves whole cuts and a tail that counts for nothing.
+//! Each cut ends with a checksum, so a crash leaves whole cuts and a rest that counts for nothing.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, SeekFrom};
@@ -21,7 +21,8 @@ const BUFFER: usize = 256 * 1024;
 pub(super) enum Record {
     /// The bytes of a write follow it.
     Change(Command),
-    /// Hard links follow. No earlier record may be replayed once one exists: it could write through the wrong name.
+    /// No earlier record is replayed once a later one is applied. After a hard link or a rename, it could reach the
+    /// wrong file.
     Barrier,
     /// The end of a cut. The checksum of the cut's records follows it.
     Commit(Cut),
@@ -43,13 +44,23 @@ pub(super) struct JournalWriter {
     checksum: blake3::Hasher,
     buffer: Vec<u8>,
     length: u64,
+    /// The length and the checksum at the last gap since the last cut.
+    gap: Option<(u64, blake3::Hasher)>,
 }
 
 impl JournalWriter {
     /// Opens a journal, and empties it.
     pub(super) fn create(path: &Path, epoch: u64) -> Result<Self, CopyError> {
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path).at(path)?;
-        Ok(Self { path: path.to_owned(), file, epoch, checksum: begin_checksum(epoch), buffer: Vec::new(), length: 0 })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            epoch,
+            checksum: begin_checksum(epoch),
+            buffer: Vec::new(),
+            length: 0,
+            gap: None,
+        })
     }
 
     pub(super) const fn length(&self) -> u64 {
@@ -62,8 +73,28 @@ impl JournalWriter {
         if self.buffer.len() >= BUFFER { self.write_buffer() } else { Ok(()) }
     }
 
+    /// Records that the journal may end here.
+    pub(super) fn mark_gap(&mut self) -> Result<(), CopyError> {
+        self.write_buffer()?;
+        self.gap = Some((self.length, self.checksum.clone()));
+        Ok(())
+    }
+
+    /// Drops the records after the last gap. Returns false if no gap has followed the last cut.
+    pub(super) fn rewind_to_gap(&mut self) -> Result<bool, CopyError> {
+        let Some(gap) = self.gap.take() else { return Ok(false) };
+        (self.length, self.checksum) = gap;
+        self.buffer.clear();
+        self.file.set_len(self.length).at(&self.path).map(|()| true)
+    }
+
+    pub(super) fn forget_gap(&mut self) {
+        self.gap = None;
+    }
+
     /// Ends a cut, and returns once it is on the disk.
     pub(super) fn commit(&mut self, cut: &Cut) -> Result<(), CopyError> {
+        self.forget_gap();
         self.append(&Record::Commit(cut.clone()), &[])?;
         self.write_buffer()?;
         self.buffer = self.checksum.finalize().as_bytes().to_vec();

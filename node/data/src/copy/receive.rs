@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
-use super::deletions::Amount;
 use super::journal::{JournalWriter, Record};
 use super::rehearsal::Rehearsal;
+use super::tally::Tally;
 use super::{CopiedRoot, Cut, GroupCopy, Member, lock};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::packing::Unpacker;
-use crate::staging::{DATA, Staging, find_device, identify};
+use crate::staging::{Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
-use crate::wire::{Channel, Command, Commit, Description, Kind, Reply, Shape, read_frame, read_payload};
+use crate::wire::{Abilities, Channel, Command, Commit, Description, Reply, Shape, read_frame, read_payload};
 
 /// The most hashes in one reply.
 const HASHES_PER_REPLY: usize = 1_024;
@@ -58,6 +58,9 @@ pub(super) struct Receiver<'a> {
     /// For each root, true if it is part of the last cut.
     is_whole: Vec<bool>,
     rehearsals: Vec<Rehearsal>,
+    tallies: Vec<Tally>,
+    /// True if the sender is of a version that has tails.
+    knows_tails: bool,
     unapplied: Unapplied,
     selected: usize,
     direct: Applier,
@@ -92,6 +95,8 @@ impl<'a> Receiver<'a> {
             stagings: roots.iter().map(|root| Staging::open(&root.staging)).collect::<Result<_, _>>()?,
             is_whole: roots.iter().map(|root| members().any(|it| it.root.staging == root.staging)).collect(),
             rehearsals: roots.iter().map(|_| Rehearsal::default()).collect(),
+            tallies: roots.iter().map(|_| Tally::default()).collect(),
+            knows_tails: false,
             unapplied: Unapplied::default(),
             selected: 0,
             unpacker: Unpacker::default(),
@@ -105,8 +110,18 @@ impl<'a> Receiver<'a> {
         })
     }
 
-    /// Returns at [`Command::Seal`].
+    /// Returns at [`Command::Seal`]. If the stream breaks first, the copy keeps its tail.
     pub(super) fn run(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
+        let result = self.take_commands(scope);
+        if matches!(result, Err(CopyError::Stream(_)))
+            && let Err(error) = self.commit_tail()
+        {
+            tracing::warn!(folder = ?self.copy.folder, %error, "cannot keep the writes since the last cut");
+        }
+        result
+    }
+
+    fn take_commands(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
         self.reply(&Reply::Ready(self.copy.cut().map_or(0, |cut| cut.number)))?;
         let mut payload = Vec::new();
         for count in 1_u64.. {
@@ -122,7 +137,13 @@ impl<'a> Receiver<'a> {
                     self.commit(commit)?;
                     self.keep_saving(scope)?;
                 }
+                Command::Gap if self.number.is_some() => self.journal.mark_gap()?,
+                Command::TailObstacle(obstacle) => {
+                    self.knows_tails = true;
+                    *lock(&self.copy.tail_obstacle) = obstacle;
+                }
                 Command::Suspect => {
+                    self.journal.forget_gap();
                     self.copy.mark_suspect()?;
                     self.reply(&Reply::Done)?;
                 }
@@ -133,7 +154,7 @@ impl<'a> Receiver<'a> {
                 Command::Summarize => {
                     self.copy.save_before_deletion()?;
                     self.copy.catch_up(&mut self.copy.take_files())?;
-                    let root = self.find(Path::new(""))?.ok_or(CopyError::Protocol)?;
+                    let root = self.staging().find(Path::new(""))?.ok_or(CopyError::Protocol)?;
                     let summary = Summary::of(&root, &label(self.staging(), Path::new("")))?;
                     self.reply(&Reply::Outline(summary.outline()))?;
                 }
@@ -142,7 +163,7 @@ impl<'a> Receiver<'a> {
                     return Err(CopyError::Peer(why));
                 }
                 Command::Seal if self.number.is_some() => break,
-                Command::Select(_) | Command::List { .. } | Command::Describe { .. } | Command::Seal => {
+                Command::Select(_) | Command::List { .. } | Command::Describe { .. } | Command::Seal | Command::Gap => {
                     return Err(CopyError::Protocol);
                 }
                 change if self.is_whole[self.selected] => self.write_to_journal(change, &payload)?,
@@ -167,27 +188,6 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Counts what a change of protected data removes or writes.
-    fn count_change(&self, change: &Command) -> Result<(), CopyError> {
-        let root = &self.roots[self.selected];
-        if !root.is_protected || self.is_saved {
-            return Ok(());
-        }
-        let GroupCopy { deletions, ledger, .. } = self.copy;
-        match change {
-            Command::Remove(path) => {
-                let found = self.find(&PathBuf::from(path.clone()))?;
-                let amount = found.map(|entry| Amount::measure(&entry, &root.staging, |_| false)).transpose()?;
-                lock(deletions).on_removal(&root.name, amount, &lock(ledger));
-            }
-            // A removal changes the time of its folder.
-            Command::Open(_, Kind::Folder) => {}
-            Command::Open(..) | Command::HardLink { .. } => lock(deletions).on_write(&root.name, 1, 0),
-            other => lock(deletions).on_write(&root.name, 0, other.count_written()),
-        }
-        Ok(())
-    }
-
     fn staging(&self) -> &Staging {
         &self.stagings[self.selected]
     }
@@ -197,59 +197,91 @@ impl<'a> Receiver<'a> {
         self.channel.send_now(reply)
     }
 
-    fn find(&self, path: &Path) -> Result<Option<Entry>, CopyError> {
-        let path = Path::new(DATA).join(path);
-        self.staging().entry().find(path.components().as_path(), self.staging().path())
-    }
-
     fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
         self.rehearsals[self.selected].check(&self.stagings[self.selected], &change)?;
         // A block that cannot be unpacked would make each replay of the journal fail.
         if let Command::WritePacked { size, .. } = change {
             self.unpacker.unpack(payload, size).map_err(|_| CopyError::Protocol)?;
         }
-        self.count_change(&change)?;
+        let root = &self.roots[self.selected];
+        if root.is_protected && !self.is_saved {
+            self.tallies[self.selected].count(&change, root, &self.stagings[self.selected], self.copy)?;
+        }
         self.unapplied.entries += u64::from(matches!(change, Command::Open(..)));
         self.unapplied.bytes += change.count_written();
-        if matches!(change, Command::HardLink { .. }) && !std::mem::replace(&mut self.has_barrier, true) {
-            self.journal.append(&Record::Barrier, &[])?;
-            self.journal_root = None;
+
+        let is_rename = matches!(change, Command::Rename { .. });
+        let is_link = matches!(change, Command::HardLink { .. });
+        if is_rename || (is_link && !std::mem::replace(&mut self.has_barrier, true)) {
+            self.append_barrier()?;
         }
         if self.journal_root.replace(self.selected) != Some(self.selected) {
             self.journal.append(&Record::Change(Command::Select(self.selected as u32)), &[])?;
         }
-        self.journal.append(&Record::Change(change), payload)
+        self.journal.append(&Record::Change(change), payload)?;
+        if is_rename { self.append_barrier() } else { Ok(()) }
     }
 
-    fn commit(&mut self, Commit { number, after_reply, bytes, is_checked }: Commit) -> Result<(), CopyError> {
-        let at = self.replied_at.plus(after_reply);
-        let last = self.copy.cut();
-        let mut members = Vec::new();
-        for root in self.roots {
-            members.push(Member { root: root.clone(), id: identify(&root.staging)? });
+    fn append_barrier(&mut self) -> Result<(), CopyError> {
+        self.journal_root = None;
+        self.journal.append(&Record::Barrier, &[])
+    }
+
+    /// Makes the changes up to the last gap a part of the last cut. The home has marked no later number.
+    fn commit_tail(&mut self) -> Result<(), CopyError> {
+        let Some(last) = self.copy.cut() else { return Ok(()) };
+        if !self.journal.rewind_to_gap()? {
+            return Ok(());
         }
+        self.prepare_commit()?;
+        // The lag counts cuts alone. But a point that has the time of the last cut must not pass for this state.
+        let at = last.at.plus(Duration::from_millis(1));
+        tracing::info!(folder = ?self.copy.folder, cut = last.number, "keeps the writes since the last cut");
+        self.store_cut(Cut { changed_at: at, at, ..last })
+    }
+
+    /// Checks that the copy is still in its place, and judges the deletions since the last cut.
+    fn prepare_commit(&mut self) -> Result<(), CopyError> {
         // Somebody may have deleted a staging folder.
-        last.iter().try_for_each(Cut::check_present)?;
+        self.copy.cut().iter().try_for_each(Cut::check_present)?;
         // A copy cannot be renamed to a disk that was mounted after the start of the stream.
         if let Some((place, _)) = self.devices.iter().find(|(place, device)| find_device(place) != *device) {
             return Err(CopyError::Replaced(place.to_path_buf()));
         }
-        lock(&self.copy.deletions).on_cut(self.roots)?;
+        self.tallies.iter_mut().for_each(Tally::on_cut);
+        lock(&self.copy.deletions).on_cut(self.roots)
+    }
+
+    /// Returns once a cut is on the disk, and has room to be applied.
+    fn store_cut(&mut self, cut: Cut) -> Result<(), CopyError> {
+        for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
+            match std::mem::replace(is_whole, true) {
+                true => staging.check_room_for_entries(self.unapplied.entries, self.unapplied.bytes)?,
+                false => staging.sync()?,
+            }
+        }
+        self.journal.commit(&cut)?;
+        let mut ledger = lock(&self.copy.ledger);
+        ledger.cut = Some(cut);
+        ledger.unapplied.end = self.journal.length();
+        Ok(())
+    }
+
+    fn commit(&mut self, Commit { number, after_reply, bytes, is_checked }: Commit) -> Result<(), CopyError> {
+        let at = self.replied_at.plus(after_reply);
+        let mut members = Vec::new();
+        for root in self.roots {
+            members.push(Member { root: root.clone(), id: identify(&root.staging)? });
+        }
+        self.prepare_commit()?;
         self.is_saved = false;
+        if !self.knows_tails {
+            *lock(&self.copy.tail_obstacle) = Some("its home runs an older version".to_owned());
+        }
 
         if self.number != Some(number) {
-            for (staging, is_whole) in self.stagings.iter().zip(&mut self.is_whole) {
-                match std::mem::replace(is_whole, true) {
-                    true => staging.check_room_for_entries(self.unapplied.entries, self.unapplied.bytes)?,
-                    false => staging.sync()?,
-                }
-            }
-            let checked_at = last.filter(|_| !is_checked).map_or(at, |last| last.checked_at);
-            let cut = Cut { number, changed_at: at, at, checked_at, bytes, members };
-            self.journal.commit(&cut)?;
-            let mut ledger = lock(&self.copy.ledger);
-            ledger.cut = Some(cut);
-            ledger.unapplied.end = self.journal.length();
+            let checked_at = self.copy.cut().filter(|_| !is_checked).map_or(at, |last| last.checked_at);
+            self.store_cut(Cut { number, changed_at: at, at, checked_at, bytes, members })?;
         } else if let Some(cut) = &mut lock(&self.copy.ledger).cut {
             cut.at = at;
             cut.checked_at = if is_checked { at } else { cut.checked_at };
@@ -266,6 +298,7 @@ impl<'a> Receiver<'a> {
             && self.copy.catch_up(&mut files)?.is_none()
         {
             self.unapplied = Unapplied::default();
+            self.tallies.iter_mut().for_each(Tally::on_applied);
             let length = self.journal.length();
             if length > MAX_JOURNAL || (length > 0 && self.emptied_at.elapsed() > MAX_JOURNAL_AGE) {
                 self.journal = self.copy.empty_journal(&mut files)?;
@@ -281,7 +314,7 @@ impl<'a> Receiver<'a> {
         }
         let Ok(mut files) = self.copy.files.try_lock() else { return self.reply(&Reply::Held) };
         self.copy.catch_up(&mut files)?;
-        let described = self.find(path)?.map(|entry| Description::of(&entry, blocks, block_size)).transpose();
+        let described = self.staging().find(path)?.map(|entry| Description::of(&entry, blocks, block_size)).transpose();
         drop(files);
         self.reply(&Reply::Described(described.at(&label(self.staging(), path))?))
     }
@@ -290,8 +323,11 @@ impl<'a> Receiver<'a> {
     fn list(&mut self, wanted: u64, block_size: u64) -> Result<(), CopyError> {
         let mut present = 0;
         let mut linked = BTreeSet::new();
-        if let Some(root) = self.find(Path::new(""))? {
+        let mut takes_renames = true;
+        if let Some(root) = self.staging().find(Path::new(""))? {
             walk(&root, &label(self.staging(), Path::new("")), |path, entry| {
+                // Old data may have brought Btrfs subvolumes, and no rename leaves one.
+                takes_renames &= entry.identity().0 == root.identity().0;
                 // The sender writes to a file through one name, and makes the further ones again.
                 if entry.has_other_names() && !linked.insert(entry.identity()) {
                     return self.channel.send(&Reply::Has(path.into(), Shape::Other, 0), &[]);
@@ -301,6 +337,7 @@ impl<'a> Receiver<'a> {
             })?;
         }
         self.staging().check_room(wanted.saturating_sub(present))?;
+        self.channel.queue(&Abilities { takes_tails: true, takes_renames }.encode(), &[]);
         self.reply(&Reply::Done)
     }
 

@@ -43,6 +43,7 @@ impl Rehearsal {
         let result = match change {
             Command::Open(path, kind) => self.check_entry(staging, path.as_ref(), kind),
             Command::HardLink { path, names, .. } => self.check_link(staging, path.as_ref(), *names),
+            Command::Rename { to, .. } => self.check_entry(staging, to.as_ref(), &Kind::Folder),
             Command::Close(attributes) => self.check_attributes(staging, attributes),
             _ => Ok(()),
         };

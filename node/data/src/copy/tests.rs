@@ -6,6 +6,7 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 use crate::tests::model::change_some;
 use crate::tests::{Hosts, Tree, describe, make_cut};
+use crate::wire::{read_frame, read_payload};
 
 impl GroupCopy {
     /// Returns once the files are those of the last cut.
@@ -17,6 +18,36 @@ impl GroupCopy {
     /// Keeps further cuts in the journal, as the saving of a point does.
     pub(crate) fn hold(&self) -> impl Sized {
         self.take_files()
+    }
+}
+
+/// A copy of one root that applies each change at once, so that a test can look at it at each gap.
+pub(crate) struct Shadow {
+    staging: Staging,
+    applier: Applier,
+}
+
+impl Shadow {
+    pub(crate) fn new(path: &Path) -> Self {
+        ignore_missing(fs::remove_dir_all(path)).unwrap();
+        Self { staging: Staging::open(path).unwrap(), applier: Applier::new(false) }
+    }
+
+    /// Applies whole messages of a sender. Returns true if the last one is a gap.
+    pub(crate) fn apply(&mut self, mut bytes: &[u8]) -> bool {
+        let mut is_gap = false;
+        let mut payload = Vec::new();
+        while !bytes.is_empty() {
+            let command = read_frame(&mut bytes).unwrap();
+            read_payload(&command, &mut bytes, &mut payload).unwrap();
+            is_gap = matches!(command, Command::Gap);
+            match command {
+                Command::Select(_) | Command::List { .. } | Command::Commit(_) => {}
+                Command::Gap | Command::TailObstacle(_) => {}
+                change => self.applier.apply(&self.staging, change, &payload).unwrap(),
+            }
+        }
+        is_gap
     }
 }
 
@@ -139,7 +170,23 @@ fn replay_survives_names_that_change_their_file_and_type() {
 }
 
 #[test]
-fn torn_tail_of_the_journal_counts_for_nothing() {
+fn replay_survives_folders_that_take_each_others_names() {
+    let crashed = Crashed::new(5, |root, cut| {
+        let [a, b, c] = ["a", "b", "c"].map(|name| root.join(name));
+        match cut {
+            0 => fs::create_dir(&a).and_then(|()| fs::create_dir(&b)),
+            1 => fs::write(a.join("file"), "first").and_then(|()| fs::write(b.join("file"), "second")),
+            2 => fs::rename(&a, &c),
+            3 => fs::rename(&b, &a),
+            _ => fs::create_dir(&b).and_then(|()| fs::rename(&c, b.join("inner"))),
+        }
+        .unwrap();
+    });
+    crashed.assert_replays("renames");
+}
+
+#[test]
+fn torn_end_of_the_journal_counts_for_nothing() {
     let mut crashed = Crashed::new(3, |root, cut| fs::write(root.join(cut.to_string()), "content").unwrap());
     let whole = crashed.journal.clone();
     let (second, start) = crashed.cuts[1].clone();

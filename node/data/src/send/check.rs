@@ -18,6 +18,8 @@ use crate::wire::{Command, Description, Reply, Shape, digest_names};
 /// The most entries and bytes of one slice. With a slice every 5 s, that is 5 million files or 2 TB a week.
 const SLICE_ENTRIES: usize = 64;
 const SLICE_BYTES: u64 = 16 << 20;
+/// A tail waits for the slice, and its busy data has a cut each second.
+const TAIL_SLICE_BYTES: u64 = 4 << 20;
 /// The pauses between passes over the entries that were written, and over all entries.
 const WRITTEN_PAUSE: Duration = Duration::from_secs(30 * 60);
 const ALL_PAUSE: Duration = Duration::from_secs(3 * 24 * 3_600);
@@ -48,10 +50,9 @@ impl Pass {
         Self { due: Instant::now(), ..Self::later(covers_all) }
     }
 
-    /// Takes the next entries. The cursor is then beyond the roots if the pass has ended.
-    fn take_slice(&mut self, sources: &mut [Source], block_size: u64) -> Vec<Item> {
+    /// Takes the next entries, up to `room` blocks. The cursor is then beyond the roots if the pass has ended.
+    fn take_slice(&mut self, sources: &mut [Source], mut room: usize) -> Vec<Item> {
         let mut items = Vec::new();
-        let mut room = (SLICE_BYTES / block_size) as usize;
         let covers_all = self.covers_all;
         let is_wanted = move |copied: &Copied| covers_all || copied.is_unchecked;
         while items.len() < SLICE_ENTRIES
@@ -158,7 +159,8 @@ impl Sender {
     fn check_slice(&mut self, which: usize) -> Result<bool, CopyError> {
         let block_size = self.block_size;
         let before = self.passes[which].cursor.clone();
-        let items = self.passes[which].take_slice(&mut self.sources, block_size);
+        let bytes = if self.has_busy_tail() { TAIL_SLICE_BYTES } else { SLICE_BYTES };
+        let items = self.passes[which].take_slice(&mut self.sources, (bytes / block_size) as usize);
         for Item { root, path, range, .. } in &items {
             self.channel.queue(&Command::Select(*root as u32), &[]);
             self.channel

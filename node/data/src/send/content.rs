@@ -16,10 +16,13 @@ use crate::blocks::{Block, Blocks, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, Identity, stamp_of};
 use crate::wire::{Command, Kind};
-use crate::write_events::{FileWatch, Written};
+use crate::write_events::{FileWatch, Written, wait_for_lock};
 
 /// The most files of a root that are followed.
-const MAX_FOLLOWED: usize = 256;
+const MAX_FOLLOWED: usize = 320;
+/// A tail also follows files of this size that stay open, while the root has fewer followed files than that.
+const SMALL: u64 = 64 << 10;
+const MAX_FOLLOWED_WITH_SMALL: usize = 64;
 /// A file is no longer followed after this long without a write, because the events slow all writes on the host a bit.
 const IDLE: Duration = Duration::from_secs(600);
 /// A followed file of this size is not read whole in the first freeze that asks for it, but right after that freeze.
@@ -33,10 +36,6 @@ const ALL: Range<u32> = 0..u32::MAX;
 enum Unread {
     Ranges(Vec<Range<u64>>),
     All,
-    /// All of it, and again after the next freeze: an operation that no range describes may still be in progress.
-    Unknown {
-        is_read: bool,
-    },
 }
 
 /// A large file whose writes are known by range.
@@ -45,6 +44,8 @@ pub(super) struct Followed {
     watch: FileWatch,
     identity: Identity,
     unread: Unread,
+    /// True if the next freeze has to read all of it: an operation that no range describes may still be in progress.
+    needs_freeze: bool,
     written_at: Instant,
 }
 
@@ -53,14 +54,17 @@ impl Followed {
         match (self.watch.take(), &mut self.unread) {
             (Written::Ranges(new), _) if new.is_empty() => return,
             (Written::Ranges(new), Unread::Ranges(ranges)) => ranges.extend(new),
-            (Written::Ranges(_), Unread::All | Unread::Unknown { .. }) => {}
-            (Written::Unknown, unread) => *unread = Unread::Unknown { is_read: false },
+            (Written::Ranges(_), Unread::All) => {}
+            (Written::Unknown, unread) => {
+                *unread = Unread::All;
+                self.needs_freeze = true;
+            }
         }
         self.written_at = Instant::now();
     }
 
     pub(super) const fn needs_freeze(&self) -> bool {
-        matches!(self.unread, Unread::Unknown { .. })
+        self.needs_freeze
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -70,7 +74,7 @@ impl Followed {
     /// Records that no writer is in the middle of an operation.
     pub(super) fn on_freeze(&mut self) {
         self.collect();
-        if self.needs_freeze() {
+        if std::mem::take(&mut self.needs_freeze) {
             self.unread = Unread::All;
         }
     }
@@ -78,15 +82,12 @@ impl Followed {
     /// Takes the indexes of the blocks to read.
     fn take(&mut self, block_size: u64, is_frozen: bool) -> Vec<Range<u32>> {
         let index = |index: u64| u32::try_from(index).unwrap_or(u32::MAX);
+        self.needs_freeze &= !is_frozen;
         match std::mem::replace(&mut self.unread, Unread::Ranges(Vec::new())) {
             Unread::Ranges(ranges) => {
                 ranges.iter().map(|it| index(it.start / block_size)..index(it.end.div_ceil(block_size))).collect()
             }
-            Unread::Unknown { is_read } if !is_frozen => {
-                self.unread = Unread::Unknown { is_read: true };
-                Vec::from_iter((!is_read).then_some(ALL))
-            }
-            Unread::All | Unread::Unknown { .. } => vec![ALL],
+            Unread::All => vec![ALL],
         }
     }
 }
@@ -181,7 +182,9 @@ impl Source {
             return;
         }
         let is_busy = (access.is_some() || hint == Hint::Written) && access != Some(Access::Mapped);
-        let is_large = round.follows_from.is_some_and(|size| file.metadata.len() >= size);
+        let takes_small = round.is_tail && access.is_some() && self.followed.len() < MAX_FOLLOWED_WITH_SMALL;
+        let min_size = round.follows_from.map(|size| if takes_small { size.min(SMALL) } else { size });
+        let is_large = min_size.is_some_and(|size| file.metadata.len() >= size);
         if is_busy && is_large && round.deadline.is_none() && self.followed.len() < MAX_FOLLOWED {
             let folder = self.path.join(path).parent().and_then(|parent| match self.id {
                 Some(_) => self.open().ok(),
@@ -190,8 +193,9 @@ impl Source {
             let Some(watch) = folder.and_then(|folder| FileWatch::start(file, &folder).ok()).filter(is_visible) else {
                 return;
             };
-            let unread = Unread::Unknown { is_read: false };
-            let followed = Followed { watch, identity: file.identity(), unread, written_at: Instant::now() };
+            let identity = file.identity();
+            let followed =
+                Followed { watch, identity, unread: Unread::All, needs_freeze: true, written_at: Instant::now() };
             self.followed.insert(path.to_owned(), followed);
         }
     }
@@ -221,6 +225,15 @@ impl Source {
         self.update_following(round, path, file, hint);
         self.clones.remove(path);
         let label = self.path.join(path);
+        let reopened;
+        let mut file = file;
+        if round.is_tail {
+            // A write can send its only event before it changes the size.
+            reopened = wait_for_lock(file).and_then(|()| file.open(Path::new(""))).at(&label)?;
+            file = &reopened;
+            self.visited.insert(path.to_owned());
+        }
+
         let should_clone = self.should_clone(round, path, file);
         if should_clone && self.should_defer(round, path, file) {
             self.deferred.insert(path.to_owned());
@@ -275,8 +288,8 @@ impl Source {
 
     /// Keeps a clone for the end of the freeze. Until then, a writer that is not frozen may change or remove its file.
     fn keep_clone(&mut self, round: &mut Round<'_>, path: &Path, state: FileState) -> Result<(), CopyError> {
+        self.index.set_inode(path, state.inode);
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
-        copied.inode = state.inode;
         copied.is_settled = false;
         // The receiver does not have a new file yet, and would fail to remove it.
         if copied.attributes == 0 {
@@ -309,6 +322,7 @@ impl Source {
         let FileState { mut reader, size, attributes, digest, inode, stamp, is_settled } = state;
         let label = self.path.join(path);
         let count = u32::try_from(size.div_ceil(round.block_size)).unwrap_or(u32::MAX);
+        self.index.set_inode(path, inode);
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
         let mut blocks = copied.content.take();
         blocks.truncate(blocks.partition_point(|block| block.index < count));
@@ -329,7 +343,6 @@ impl Source {
         copied.rests_on_events = ranges != [ALL] && !is_proven;
         copied.content = Content::of(blocks);
         copied.attributes = digest;
-        copied.inode = inode;
         copied.stamp = stamp;
         let is_unproven = self.followed.get(path).is_some_and(Followed::needs_freeze);
         copied.is_settled = is_settled && is_complete && !is_unproven;

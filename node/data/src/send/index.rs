@@ -9,7 +9,7 @@ use dunlin_gossip::hash::mix;
 
 use crate::blocks::Block;
 use crate::manifest::digest_entry;
-use crate::tree::{Identity, remove_below};
+use crate::tree::{Identity, remove_below, rename_below};
 use crate::wire::Shape;
 
 /// A digest of an [`Identity`]. Files that share one by chance are only read more often.
@@ -75,7 +75,7 @@ pub(super) struct Copied {
     /// The digest of its attributes.
     pub(super) attributes: u64,
     pub(super) content: Content,
-    /// The original when it was last read.
+    /// The original when it was last read. Only [`Index::set_inode`] may change it.
     pub(super) inode: Inode,
     pub(super) stamp: u64,
     /// True if any later write to the original would change its stamp.
@@ -113,12 +113,52 @@ impl Copied {
 
 type Entries = BTreeMap<Box<OsStr>, Copied>;
 
+/// The most inodes whose paths are remembered.
+const MAX_FOUND: usize = 4_096;
+
+/// A set of inodes that may claim to have others too.
+#[derive(Debug)]
+struct InodeFilter {
+    words: Vec<u64>,
+    set_bits: usize,
+}
+
+impl InodeFilter {
+    fn with_room_for(count: usize) -> Self {
+        Self { words: vec![0; (count / 4).max(256).next_power_of_two()], set_bits: 0 }
+    }
+
+    const fn locate(&self, inode: Inode) -> (usize, u64) {
+        ((inode as usize / 64) & (self.words.len() - 1), 1 << (inode % 64))
+    }
+
+    fn insert(&mut self, inode: Inode) {
+        let (word, mask) = self.locate(inode);
+        self.set_bits += usize::from(self.words[word] & mask == 0);
+        self.words[word] |= mask;
+    }
+
+    fn may_contain(&self, inode: Inode) -> bool {
+        let (word, mask) = self.locate(inode);
+        self.words[word] & mask != 0
+    }
+
+    /// True if it errs for more than one inode in 8.
+    const fn is_full(&self) -> bool {
+        self.set_bits > 8 * self.words.len()
+    }
+}
+
 /// The entries of a copy, by their paths below its root.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     root: Option<Copied>,
     /// The entries of each folder.
     folders: BTreeMap<PathBuf, Entries>,
+    /// The inodes of all entries. It is built on demand.
+    inodes: Option<InodeFilter>,
+    /// All paths of the inodes that were looked for lately, and perhaps some former ones.
+    found: BTreeMap<Inode, BTreeSet<PathBuf>>,
 }
 
 impl Index {
@@ -132,12 +172,39 @@ impl Index {
         self.folders.get_mut(parent)?.get_mut(name)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (PathBuf, &Copied)> {
-        let below = self
-            .folders
-            .iter()
+    /// An entry and all below it.
+    pub(super) fn list_below(&self, path: &Path) -> impl Iterator<Item = (PathBuf, &Copied)> {
+        let folders = self.folders.range(path.to_owned()..).take_while(move |(folder, _)| folder.starts_with(path));
+        let below = folders
             .flat_map(|(folder, entries)| entries.iter().map(move |(name, copied)| (folder.join(&**name), copied)));
-        self.root.iter().map(|root| (PathBuf::new(), root)).chain(below)
+        self.get(path).map(|copied| (path.to_owned(), copied)).into_iter().chain(below)
+    }
+
+    /// The number of entries and blocks at and below a path.
+    pub(super) fn weigh(&self, path: &Path) -> u64 {
+        self.list_below(path).map(|(_, copied)| 1 + copied.content.count()).sum()
+    }
+
+    /// Records the original of an entry.
+    pub(super) fn set_inode(&mut self, path: &Path, inode: Inode) {
+        let Some(copied) = self.get_mut(path) else { return };
+        copied.inode = inode;
+        if let Some(inodes) = &mut self.inodes {
+            inodes.insert(inode);
+        }
+        if let Some(paths) = self.found.get_mut(&inode) {
+            paths.insert(path.to_owned());
+        }
+    }
+
+    /// Gives a folder a name that is free, in a folder that is there.
+    pub(super) fn rename(&mut self, from: &Path, to: &Path) {
+        let place = from.parent().zip(from.file_name());
+        if let Some(folder) = place.and_then(|(parent, name)| self.folders.get_mut(parent)?.remove(name)) {
+            rename_below(&mut self.folders, from, to);
+            self.insert(to, folder);
+            self.found.clear();
+        }
     }
 
     pub(super) fn has_folder(&self, path: &Path) -> bool {
@@ -182,21 +249,50 @@ impl Index {
         }
     }
 
-    /// The paths of the entries that have one of these inodes.
-    pub(super) fn find(&self, inodes: &BTreeSet<Inode>) -> Vec<(PathBuf, Inode)> {
-        // This runs in a freeze. Most entries fail the test of one bit.
-        let mut filter = [0_u64; 1_024];
-        let bit = |inode: Inode| (inode as usize / 64 % 1_024, 1_u64 << (inode % 64));
-        for (word, mask) in inodes.iter().copied().map(bit) {
-            filter[word] |= mask;
+    /// The paths of the entries that have one of these inodes. Only the first search for an entry visits all.
+    pub(super) fn find(&mut self, inodes: &BTreeSet<Inode>) -> Vec<(PathBuf, Inode)> {
+        if inodes.is_empty() {
+            return Vec::new();
         }
-        let is_wanted = |copied: &Copied| {
-            let (word, mask) = bit(copied.inode);
-            filter[word] & mask != 0 && inodes.contains(&copied.inode)
-        };
+        let mut found = std::mem::take(&mut self.found);
+        let all = self.inodes.take().filter(|all| !all.is_full()).unwrap_or_else(|| self.collect_inodes());
+        let unknown = inodes.iter().copied().filter(|inode| all.may_contain(*inode) && !found.contains_key(inode));
+        for (path, inode) in self.search(&unknown.collect()) {
+            found.entry(inode).or_default().insert(path);
+        }
+        self.inodes = Some(all);
+
+        let mut entries = Vec::new();
+        for inode in inodes {
+            let paths = found.entry(*inode).or_default();
+            paths.retain(|path| self.get(path).is_some_and(|copied| copied.inode == *inode));
+            entries.extend(paths.iter().map(|path| (path.clone(), *inode)));
+        }
+        if found.len() <= MAX_FOUND {
+            self.found = found;
+        }
+        entries
+    }
+
+    fn collect_inodes(&self) -> InodeFilter {
+        let mut inodes = InodeFilter::with_room_for(self.folders.values().map(Entries::len).sum());
+        for copied in self.folders.values().flat_map(Entries::values).chain(&self.root) {
+            inodes.insert(copied.inode);
+        }
+        inodes
+    }
+
+    fn search(&self, inodes: &BTreeSet<Inode>) -> Vec<(PathBuf, Inode)> {
+        if inodes.is_empty() {
+            return Vec::new();
+        }
+        // This runs in a freeze. Most entries fail the test of one bit.
+        let mut filter = InodeFilter::with_room_for(inodes.len());
+        inodes.iter().for_each(|inode| filter.insert(*inode));
+        let is_wanted = |copied: &Copied| filter.may_contain(copied.inode) && inodes.contains(&copied.inode);
         let mut found =
             Vec::from_iter(self.root.iter().filter(|it| is_wanted(it)).map(|it| (PathBuf::new(), it.inode)));
-        for (folder, entries) in self.folders.iter().filter(|_| !inodes.is_empty()) {
+        for (folder, entries) in &self.folders {
             let wanted = entries.iter().filter(|(_, copied)| is_wanted(copied));
             found.extend(wanted.map(|(name, copied)| (folder.join(&**name), copied.inode)));
         }

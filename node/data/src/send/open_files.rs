@@ -22,6 +22,8 @@ pub(super) enum Access {
 #[derive(Default)]
 pub(super) struct OpenFiles {
     pub(super) access: BTreeMap<Inode, Access>,
+    /// The files with a shared mapping that `mprotect` may make writable.
+    pub(super) mapped_read_only: BTreeSet<Inode>,
     /// The inode numbers of the mapped files that only `/proc/PID/maps` has named.
     unresolved: BTreeSet<u64>,
 }
@@ -30,6 +32,11 @@ impl OpenFiles {
     fn add(&mut self, file: Identity, access: Access) {
         let known = self.access.entry(inode_of(file)).or_insert(access);
         *known = access.max(*known);
+    }
+
+    /// The files that hide at least as much as this way does.
+    pub(super) fn list_from(&self, least: Access) -> BTreeSet<Inode> {
+        self.access.iter().filter(|(_, access)| **access >= least).map(|(inode, _)| *inode).collect()
     }
 
     /// Assumes that each unresolved mapping is on this device too. A file that is mistaken for one is only read more.
@@ -41,12 +48,11 @@ impl OpenFiles {
 /// Fails if the agent may not look into one of the processes. A process that has exited has no files.
 pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
     let mut found = OpenFiles::default();
-    let is_named = |file: &fs::Metadata| file.is_file() && file.nlink() > 0;
     for pid in pids {
         for link in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
             // The mode of the link shows how the file is open.
             if link.metadata().is_ok_and(|link| link.mode() & libc::S_IWUSR != 0)
-                && let Some(file) = fs::metadata(link.path()).ok().filter(is_named)
+                && let Some(file) = fs::metadata(link.path()).ok().filter(fs::Metadata::is_file)
             {
                 let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", link.file_name().display()));
                 let access = if info.is_ok_and(|info| is_direct(&info)) { Access::Direct } else { Access::Buffered };
@@ -59,9 +65,14 @@ pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
             }
             read => read.unwrap_or_default(),
         };
-        for (start, end, identity) in String::from_utf8_lossy(&maps).lines().filter_map(parse_shared_writable) {
+        for (start, end, identity, is_writable) in String::from_utf8_lossy(&maps).lines().filter_map(parse_shared) {
+            if !is_writable {
+                found.mapped_read_only.insert(inode_of(identity));
+                continue;
+            }
             match fs::metadata(format!("/proc/{pid}/map_files/{start:x}-{end:x}")) {
-                Ok(file) if is_named(&file) => found.add((file.dev(), file.ino()), Access::Mapped),
+                // A file without a name can get one before the next scan.
+                Ok(file) if file.is_file() => found.add((file.dev(), file.ino()), Access::Mapped),
                 Ok(_) => {}
                 // An unprivileged LXC may not follow these links.
                 Err(_) => {
@@ -79,14 +90,14 @@ fn is_direct(fdinfo: &str) -> bool {
     flags.is_some_and(|flags| flags & libc::O_DIRECT != 0)
 }
 
-/// The addresses and the file in a line of `/proc/PID/maps`, if writes to them reach that file.
-fn parse_shared_writable(line: &str) -> Option<(u64, u64, Identity)> {
+/// The addresses and the file of a shared mapping in a line of `/proc/PID/maps`, and whether it is writable.
+fn parse_shared(line: &str) -> Option<(u64, u64, Identity, bool)> {
     let (addresses, rest) = line.split_once(' ')?;
-    let [_, b'w', _, b's'] = rest.as_bytes().first_chunk()? else { return None };
+    let [_, write, _, b's'] = rest.as_bytes().first_chunk()? else { return None };
     let (start, end) = addresses.split_once('-')?;
     let mut fields = rest.split(' ').skip(2);
     let (major, minor) = fields.next()?.split_once(':')?;
     let parse_hex = |digits| u64::from_str_radix(digits, 16).ok();
     let device = rustix::fs::makedev(parse_hex(major)? as u32, parse_hex(minor)? as u32);
-    Some((parse_hex(start)?, parse_hex(end)?, (device, fields.next()?.parse().ok()?)))
+    Some((parse_hex(start)?, parse_hex(end)?, (device, fields.next()?.parse().ok()?), *write == b'w'))
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::index::Copied;
@@ -32,12 +32,19 @@ impl Recorder {
     }
 
     pub(super) fn on_sent(&mut self, root: usize, command: &Command) {
-        let (Command::Open(path, _) | Command::Remove(path) | Command::HardLink { path, .. }) = command else { return };
+        match command {
+            Command::Open(path, _) | Command::HardLink { path, .. } => self.on_change(root, path.as_ref(), false),
+            Command::Remove(path) | Command::Rename { from: path, .. } => self.on_change(root, path.as_ref(), true),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_change(&mut self, root: usize, path: &Path, is_removal: bool) {
         if self.changed.len() >= MAX_CHANGED {
             self.log = None;
         }
         if self.log.is_some() {
-            *self.changed.entry((root, path.clone().into())).or_default() |= matches!(command, Command::Remove(_));
+            *self.changed.entry((root, path.to_owned())).or_default() |= is_removal;
         }
     }
 
@@ -70,7 +77,7 @@ impl Recorder {
             }
             _ => ManifestLog::create(&self.manifest, block_size, |log| {
                 for source in sources {
-                    for (path, copied) in source.index.iter() {
+                    for (path, copied) in source.index.list_below(Path::new("")) {
                         log.add_entry(source.number, &path, Some(copied.digest()))?;
                     }
                 }

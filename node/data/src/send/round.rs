@@ -40,7 +40,11 @@ pub(super) struct Round<'a> {
     pub(super) deadline: Option<Instant>,
     /// True if the freeze had better fail than read a large file whole.
     pub(super) may_postpone: bool,
-    pub(super) open_files: OpenFiles,
+    /// True between two cuts, where no freeze follows that would read a file again.
+    pub(super) is_tail: bool,
+    /// The number of entries and blocks from which a folder is renamed in the copy.
+    pub(super) renames_from: u64,
+    pub(super) open_files: &'a mut OpenFiles,
     /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
     pub(super) began: SystemTime,
     pub(super) selected: Option<usize>,
@@ -128,15 +132,12 @@ impl Round<'_> {
         loop {
             distribute(events, sources);
             for (source, root) in sources.iter_mut().zip(&roots) {
-                while !self.is_spent() && !source.hints.is_empty() {
+                while !self.is_spent() && source.has_work() {
                     source.follow_hints(self, root)?;
-                    let linked = std::mem::take(&mut source.newly_linked);
-                    for (path, _) in source.index.find(&linked) {
-                        source.add_hint(path, Hint::Touched);
-                    }
+                    source.remove_vanished(self, root)?;
                 }
             }
-            if sources.iter().any(|source| !source.hints.is_empty()) {
+            if sources.iter().any(Source::has_work) {
                 return Ok(false);
             }
             // A writer that is not frozen, such as an editor on the host, may have changed what this round has read.
@@ -148,8 +149,8 @@ impl Round<'_> {
     }
 }
 
-/// Turns events into hints. Without events, or after a gap in them, all roots are walked.
-fn distribute(events: Option<Events>, sources: &mut [Source]) {
+/// Turns events into hints. Without events, or after their overflow, all roots are walked.
+pub(super) fn distribute(events: Option<Events>, sources: &mut [Source]) {
     let Events { named, files, has_overflowed } =
         events.unwrap_or_else(|| Events { has_overflowed: true, ..Events::default() });
     for (root, path, hint) in named {

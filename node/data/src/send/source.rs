@@ -22,8 +22,8 @@ use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::staging::CopyId;
-use crate::tree::{Entry, Identity, remove_below, stamp_of};
-use crate::wire::{Command, Kind, Shape};
+use crate::tree::{Entry, Identity, rebase, remove_below, rename_below, stamp_of};
+use crate::wire::{Abilities, Command, Kind, Shape};
 
 /// The names of a file that has several. Only the first is ever written to.
 #[derive(Debug)]
@@ -71,6 +71,11 @@ pub(super) struct Source {
     pub(super) index: Index,
     /// The entries that are still to be looked at.
     pub(super) hints: BTreeMap<PathBuf, Hint>,
+    /// The folders that are gone, and the hints below them. They are removed last, because they may have a new name.
+    vanished: BTreeMap<PathBuf, Hint>,
+    /// The entries that a tail has looked at, and for whose locks it has yet to wait.
+    pub(super) visited: BTreeSet<PathBuf>,
+    pub(super) abilities: Abilities,
     /// The large files whose writes are known by range.
     pub(super) followed: BTreeMap<PathBuf, Followed>,
     pub(super) cloner: Cloner,
@@ -83,7 +88,7 @@ pub(super) struct Source {
     /// The entries that a check has found changed, each with a block that differs. A hint must explain that.
     pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
     /// The files with several names, for which the index has not been searched yet.
-    pub(super) newly_linked: BTreeSet<Inode>,
+    newly_linked: BTreeSet<Inode>,
     names: BTreeMap<Identity, Names>,
     /// The file of each name in `names`.
     linked: BTreeMap<PathBuf, Identity>,
@@ -111,6 +116,9 @@ impl Source {
             devices: BTreeSet::new(),
             index: Index::default(),
             hints: [(PathBuf::new(), Hint::Tree)].into(),
+            vanished: BTreeMap::new(),
+            visited: BTreeSet::new(),
+            abilities: Abilities::default(),
             followed: BTreeMap::new(),
             deferred: BTreeSet::new(),
             clones: BTreeMap::new(),
@@ -136,6 +144,15 @@ impl Source {
         *known = hint.max(*known);
     }
 
+    /// True if entries are still to be looked at.
+    pub(super) fn has_work(&self) -> bool {
+        !self.hints.is_empty() || !self.vanished.is_empty()
+    }
+
+    pub(super) fn has_unsent_links(&self) -> bool {
+        !self.unsent_links.is_empty()
+    }
+
     /// True if changes wait for the end of the cut.
     pub(super) fn has_unsent(&self) -> bool {
         !self.unsent_links.is_empty() || !self.unsent_folders.is_empty()
@@ -151,6 +168,9 @@ impl Source {
         while !round.is_spent()
             && let Some((path, hint)) = self.hints.pop_first()
         {
+            if round.is_tail {
+                self.visited.insert(path.clone());
+            }
             if hint == Hint::Replaced {
                 remove_below(&mut self.followed, &path);
             }
@@ -159,13 +179,71 @@ impl Source {
                 followed.collect();
             }
             match (root.find(&path, &self.path)?, path.parent()) {
+                (None, Some(parent)) if self.index.has_folder(&path) || root.find(parent, &self.path)?.is_none() => {
+                    let known = self.vanished.entry(path).or_insert(hint);
+                    *known = hint.max(*known);
+                }
                 (None, _) => self.remove(round, root, &path)?,
                 (Some(_), Some(parent)) if !self.index.has_folder(parent) => self.add_hint(parent.into(), Hint::Tree),
                 (Some(entry), _) if entry.metadata.is_dir() => self.visit_folder(round, root, &path, &entry, hint)?,
                 (Some(entry), _) => self.visit_other(round, root, &path, &entry, hint)?,
             }
         }
+        for (path, _) in self.index.find(&std::mem::take(&mut self.newly_linked)) {
+            self.add_hint(path, Hint::Touched);
+        }
         Ok(())
+    }
+
+    /// Removes the entries that no hint has found under another name, until the round's budget is spent.
+    pub(super) fn remove_vanished(&mut self, round: &mut Round<'_>, root: &Entry) -> Result<(), CopyError> {
+        while !round.is_spent()
+            && let Some((path, _)) = self.vanished.pop_first()
+        {
+            if round.is_tail {
+                self.visited.insert(path.clone());
+            }
+            match root.find(&path, &self.path)? {
+                Some(_) => self.add_hint(path, Hint::Replaced),
+                None => self.remove(round, root, &path)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The path that a folder has in the copy, if a rename to `path` is possible and worth its cost.
+    fn find_old_path(&self, round: &Round<'_>, path: &Path, folder: &Entry) -> Option<PathBuf> {
+        let old = round.watcher.as_ref()?.find_path(self.number, folder)?;
+        let is_possible = self.abilities.takes_renames && self.index.has_folder(&old) && !path.starts_with(&old);
+        (is_possible && self.index.weigh(&old) >= round.renames_from).then_some(old)
+    }
+
+    /// Renames a folder of the copy. The caller must then compare all below it, because its events are lost.
+    fn rename(&mut self, round: &mut Round<'_>, root: &Entry, from: &Path, to: &Path) -> Result<(), CopyError> {
+        round.send(self.number, &Command::Rename { from: from.into(), to: to.into() }, &[])?;
+        round.forget(self.number, from);
+        self.index.rename(from, to);
+        if let Some(recorder) = round.recorder {
+            self.index.list_below(to).for_each(|(path, _)| recorder.on_change(self.number, &path, false));
+        }
+
+        remove_below(&mut self.followed, from);
+        remove_below(&mut self.clones, from);
+        remove_below(&mut self.suspects, from);
+        rename_below(&mut self.unsent_folders, from, to);
+        rename_below(&mut self.unsent_links, from, to);
+        rename_below(&mut self.linked, from, to);
+        for names in self.names.values_mut() {
+            names.first = rebase(&names.first, from, to);
+            names.further = names.further.iter().map(|name| rebase(name, from, to)).collect();
+        }
+
+        let hints = [remove_below(&mut self.hints, from), remove_below(&mut self.vanished, from)].concat();
+        for (path, hint) in hints.into_iter().filter(|(path, _)| path != from) {
+            self.add_hint(rebase(&path, from, to), hint);
+        }
+        self.add_hint(from.to_owned(), Hint::Replaced);
+        self.note_new_name(root, from)
     }
 
     fn visit_folder(
@@ -177,16 +255,21 @@ impl Source {
         hint: Hint,
     ) -> Result<(), CopyError> {
         let inode = inode_of(folder.identity());
-        if !self.index.has_folder(path) {
+        let is_new = !self.index.has_folder(path);
+        if is_new {
             self.remove(round, root, path)?;
-            round.send(self.number, &Command::Open(path.into(), Kind::Folder), &[])?;
-            self.index.insert(path, Copied::new(Shape::Folder, 0));
+            if let Some(old) = self.find_old_path(round, path, folder) {
+                self.rename(round, root, &old, path)?;
+            } else {
+                round.send(self.number, &Command::Open(path.into(), Kind::Folder), &[])?;
+                self.index.insert(path, Copied::new(Shape::Folder, 0));
+            }
             self.note_new_name(root, path)?;
         }
-        let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
-        let is_other_folder = std::mem::replace(&mut copied.inode, inode) != inode;
+        let Some(copied) = self.index.get(path) else { return Ok(()) };
         let sent = copied.attributes;
-        let must_list = hint > Hint::Touched || is_other_folder;
+        let must_list = hint > Hint::Touched || is_new || copied.inode != inode;
+        self.index.set_inode(path, inode);
         let label = self.path.join(path);
         if must_list {
             round.watch(self.number, path, folder, &label);
@@ -273,7 +356,8 @@ impl Source {
         }
         let Some(Special { kind, attributes, .. }) = special else { return self.send_file(round, path, entry, hint) };
         let copied = Copied::new(shape, attributes.digest(entry));
-        self.index.insert(path, Copied { inode: inode_of(entry.identity()), stamp, is_unchecked: true, ..copied });
+        self.index.insert(path, Copied { stamp, is_unchecked: true, ..copied });
+        self.index.set_inode(path, inode_of(entry.identity()));
         round.send(self.number, &Command::Open(path.into(), kind), &[])?;
         round.send(self.number, &Command::Close(attributes), &[])
     }
@@ -327,7 +411,8 @@ impl Source {
         names.further.insert(path.to_owned());
         self.linked.insert(path.to_owned(), identity);
         self.unsent_links.insert(path.to_owned(), identity);
-        self.index.insert(path, Copied { inode: inode_of(identity), ..Copied::new(Shape::Other, 0) });
+        self.index.insert(path, Copied::new(Shape::Other, 0));
+        self.index.set_inode(path, inode_of(identity));
         self.note_new_name(root, path)
     }
 
@@ -390,7 +475,7 @@ impl Source {
         Ok(())
     }
 
-    /// Sends the attributes of folders, which end a cut.
+    /// Sends the attributes of folders, which come last before a cut or a gap.
     pub(super) fn send_folders(&mut self, round: &mut Round<'_>) -> Result<(), CopyError> {
         for (path, (attributes, digest)) in std::mem::take(&mut self.unsent_folders) {
             if let Some(copied) = self.index.get_mut(&path) {

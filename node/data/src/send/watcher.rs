@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, btree_map};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::os::fd::{AsRawFd as _, FromRawFd as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, FromRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -138,6 +138,17 @@ impl Watcher {
         }
     }
 
+    /// The path under which a folder of this root is watched.
+    pub(super) fn find_path(&self, root: usize, folder: &Entry) -> Option<PathBuf> {
+        let handle = folder.open_for_reading().and_then(|folder| read_handle(&folder)).ok()?;
+        self.folders.get(&handle).filter(|known| known.0 == root).map(|known| known.1.clone())
+    }
+
+    /// The descriptors that are readable while events wait.
+    pub(super) fn list_queues(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.queues.values().map(|queue| queue.file.as_fd())
+    }
+
     pub(super) fn has_events(&self) -> bool {
         self.queues.values().any(|queue| rustix::io::ioctl_fionread(&queue.file).is_ok_and(|bytes| bytes > 0))
     }
@@ -166,7 +177,7 @@ impl Watcher {
     /// Adds the names in a queue to `events`, and returns the handles of the files that have changed.
     fn read_queue(&self, mut queue: &File, events: &mut Events) -> io::Result<BTreeMap<Handle, Hint>> {
         let mut files: BTreeMap<Handle, Hint> = BTreeMap::new();
-        let mut buffer = vec![0; 64 * MAX_EVENT];
+        let mut buffer = [0; 16 * MAX_EVENT];
         loop {
             let length = match queue.read(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,

@@ -1,5 +1,6 @@
 //! Compares each cut with an exact model of the folder, while a process in a control group writes to it in all ways.
 
+pub(super) mod gaps;
 mod writer;
 
 use std::process::{Child, Command, Stdio};
@@ -11,6 +12,8 @@ use super::*;
 
 /// Makes the test program the writer in this folder.
 const WRITER_FOLDER: &str = "DUNLIN_TEST_WRITER_FOLDER";
+/// Tells the writer that its folder has a tail.
+const WRITER_TAIL: &str = "DUNLIN_TEST_WRITER_TAIL";
 
 /// The writer's process. It gets a few steps whenever the sender looks for it, so that it runs beside each round.
 struct Process {
@@ -22,9 +25,10 @@ struct Process {
 }
 
 impl Process {
-    fn start(hosts: &Hosts, is_consistent: bool) -> Self {
+    fn start(hosts: &Hosts, is_consistent: bool, has_tail: bool) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "tests::exact::writer_process", "--nocapture"]).env(WRITER_FOLDER, hosts.path(""));
+        command.envs(has_tail.then_some((WRITER_TAIL, "1")));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
         let name = format!("dunlin-test-{}", child.id());
         let mount = ["/sys/fs/cgroup/freezer", "/sys/fs/cgroup"].map(Path::new).into_iter().find(|it| it.is_dir());
@@ -37,7 +41,12 @@ impl Process {
 
     fn grant_steps(&mut self) -> io::Result<()> {
         let most = if self.is_consistent { [2, 10, 40][self.rng.random_range(0..3)] } else { 100 };
-        self.child.stdin.as_mut().unwrap().write_all(&vec![0; self.rng.random_range(0..most)])
+        let steps = self.child.stdin.as_mut().unwrap();
+        // A slow writer would never rest again.
+        if rustix::io::ioctl_fionread(&*steps)? > most as u64 {
+            return Ok(());
+        }
+        steps.write_all(&vec![0; self.rng.random_range(0..most)])
     }
 }
 
@@ -81,10 +90,14 @@ impl Drop for Process {
 
 fn digest_copy(hosts: &Hosts) -> u64 {
     hosts.group_copy.apply_journal();
+    digest_tree(&hosts.copy())
+}
+
+fn digest_tree(root: &Path) -> u64 {
     let mut names = BTreeMap::new();
     let mut digests = BTreeMap::new();
-    for folder in writer::FOLDERS.into_iter().chain([""]) {
-        for entry in fs::read_dir(hosts.copy().join(folder)).unwrap().map(Result::unwrap) {
+    for folder in writer::FOLDERS.into_iter().chain([""]).filter(|folder| root.join(folder).exists()) {
+        for entry in fs::read_dir(root.join(folder)).unwrap().map(Result::unwrap) {
             let metadata = entry.metadata().unwrap();
             if metadata.is_file() {
                 let inode = writer::Inode { words: read_words(&entry.path()), mode: metadata.mode() & 0o777 };
@@ -98,6 +111,27 @@ fn digest_copy(hosts: &Hosts) -> u64 {
 
 fn read_words(path: &Path) -> Vec<u64> {
     fs::read(path).unwrap().as_chunks().0.iter().copied().map(u64::from_ne_bytes).collect()
+}
+
+fn prepare_folder(hosts: &Hosts) {
+    for folder in &writer::FOLDERS[..2] {
+        fs::create_dir_all(hosts.path("original").join(folder)).unwrap();
+    }
+    fs::write(hosts.path("notes"), writer::digest_folder(&BTreeMap::new(), |_| 0).to_ne_bytes()).unwrap();
+}
+
+fn count_notes(hosts: &Hosts) -> usize {
+    fs::metadata(hosts.path("notes")).unwrap().len() as usize / 8
+}
+
+/// Judges the digest of a cut or a gap, before whose start the writer had noted this many states.
+fn judge(hosts: &Hosts, digest: u64, noted: usize) -> Verdict {
+    match read_words(&hosts.path("notes")).iter().rposition(|state| *state == digest) {
+        None => Verdict::NeverExisted,
+        // The last state that was noted may not have begun yet.
+        Some(state) if state + 2 < noted => Verdict::Stale,
+        Some(_) => Verdict::Right,
+    }
 }
 
 /// A stream of cuts of the writer's folder.
@@ -116,11 +150,8 @@ enum Verdict {
 
 impl<'a> Trial<'a> {
     pub(super) fn start(hosts: &'a mut Hosts, follows_from: Option<u64>, is_consistent: bool) -> Self {
-        for folder in writer::FOLDERS {
-            fs::create_dir(hosts.path("original").join(folder)).unwrap();
-        }
-        fs::write(hosts.path("notes"), writer::digest_folder(&BTreeMap::new(), |_| 0).to_ne_bytes()).unwrap();
-        let mut sender = hosts.connect_with(Process::start(hosts, is_consistent));
+        prepare_folder(hosts);
+        let mut sender = hosts.connect_with(Process::start(hosts, is_consistent, false));
         sender.follows_from = follows_from;
         sender.clones_from = |_| 4 * BLOCK;
         Self { sender, hosts }
@@ -129,15 +160,11 @@ impl<'a> Trial<'a> {
     /// Judges each cut up to the next one that is not empty.
     fn judge_next_cut(&mut self) -> Verdict {
         loop {
-            let noted = fs::metadata(self.hosts.path("notes")).unwrap().len() as usize / 8;
+            let noted = count_notes(self.hosts);
             let outcome = make_cut(&mut self.sender);
-            let digest = digest_copy(self.hosts);
-            // The last state that was noted may not have begun yet.
-            match read_words(&self.hosts.path("notes")).iter().rposition(|state| *state == digest) {
-                None => return Verdict::NeverExisted,
-                Some(state) if state + 2 < noted => return Verdict::Stale,
-                Some(_) if outcome.is_empty => {}
-                Some(_) => return Verdict::Right,
+            let verdict = judge(self.hosts, digest_copy(self.hosts), noted);
+            if verdict != Verdict::Right || !outcome.is_empty {
+                return verdict;
             }
         }
     }
@@ -179,7 +206,7 @@ fn assert_right_cuts(follows_from: Option<u64>, count: u32) -> u64 {
 #[test]
 fn writer_process() {
     if let Some(folder) = std::env::var_os(WRITER_FOLDER) {
-        writer::run(folder.as_ref());
+        writer::run(folder.as_ref(), std::env::var_os(WRITER_TAIL).is_some());
     }
 }
 

@@ -6,6 +6,7 @@ use rustix::fs::{IFlags, inotify};
 
 use super::disks::{mount_tmpfs, with_own_mounts};
 use super::exact::Trial;
+use super::exact::gaps::assert_right_gaps;
 use super::*;
 use crate::write_events::ways::MappedFile;
 
@@ -74,6 +75,37 @@ fn sibling_and_nested_subvolumes_are_watched() {
             hosts.group_copy.apply_journal();
             assert_eq!(fs::read_to_string(hosts.path(copy)).unwrap(), "new", "{file}");
         }
+    });
+}
+
+#[test]
+fn gaps_on_xfs_are_states_that_existed() {
+    with_file_system("gaps_on_xfs_are_states_that_existed", "xfs", |hosts| assert_right_gaps(hosts, 200));
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hundred_thousand_gaps_on_ext4_are_states_that_existed() {
+    let name = "hundred_thousand_gaps_on_ext4_are_states_that_existed";
+    with_file_system(name, "ext4", |hosts| assert_right_gaps(hosts, 100_000));
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hundred_thousand_gaps_on_xfs_are_states_that_existed() {
+    let name = "hundred_thousand_gaps_on_xfs_are_states_that_existed";
+    with_file_system(name, "xfs", |hosts| assert_right_gaps(hosts, 100_000));
+}
+
+#[test]
+fn data_on_btrfs_has_no_tail() {
+    with_file_system("data_on_btrfs_has_no_tail", "btrfs", |hosts| {
+        let mut sender = hosts.connect();
+        sender.wants_tail = true;
+        make_cut(&mut sender);
+        assert!(!sender.has_tail());
+        sender.sync().unwrap();
+        assert_eq!(hosts.group_copy.tail_obstacle().unwrap(), "its home's file system is not ext4 or XFS");
     });
 }
 

@@ -10,6 +10,7 @@ mod file_systems;
 mod limited_hosts;
 mod manifests;
 pub(crate) mod model;
+mod tails;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -184,6 +185,7 @@ impl Hosts {
         let mut sender = Sender::start(&originals, channel, Box::new(writers), Arc::clone(&self.progress))?;
         sender.settling = SETTLING;
         sender.quiet = Duration::ZERO;
+        sender.renames_from = 0;
         Ok(sender)
     }
 

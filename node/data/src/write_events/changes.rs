@@ -12,6 +12,8 @@ pub(super) enum Change {
     /// The blocks from this offset on were freed. XFS also reports this for unused blocks beyond the end.
     FreeFrom(u64),
     Unknown,
+    /// Changes without an event may follow: the file was mapped, or a direct write has begun whose end has no event.
+    Unseen,
 }
 
 #[derive(Debug, Default)]
@@ -25,7 +27,7 @@ impl Changes {
     pub(super) fn add(&mut self, change: Change) {
         match change {
             _ if self.is_unknown => {}
-            Change::Unknown => *self = Self { is_unknown: true, ..Self::default() },
+            Change::Unknown | Change::Unseen => *self = Self { is_unknown: true, ..Self::default() },
             Change::FreeFrom(offset) => self.freed_from = Some(self.freed_from.unwrap_or(offset).min(offset)),
             Change::Write(range) if range.is_empty() => {}
             Change::Write(range) => {

@@ -2,16 +2,18 @@
 
 use std::fs::File;
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd as _, FromRawFd as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use rustix::fs::{AtFlags, SeekFrom, StatxAttributes, StatxFlags};
+use rustix::fs::{AtFlags, RawDir, SeekFrom, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 
 use super::tracer::{Epoch, Subscription, Tracer};
 use super::{Written, lock};
+use crate::tree::Entry;
 
 /// The kernel's `struct file_handle`, with room for the largest handle.
 #[repr(C)]
@@ -100,6 +102,21 @@ impl Follower {
             return Err(io::ErrorKind::Unsupported.into());
         }
         Ok(status.stx_size)
+    }
+}
+
+/// Waits for a call that is changing a file, or the names in a folder.
+pub(crate) fn wait_for_lock(entry: &Entry) -> io::Result<()> {
+    if entry.metadata.is_file() {
+        return wait_for_writer(&entry.open_for_reading()?);
+    }
+    if !entry.metadata.is_dir() {
+        return Ok(());
+    }
+    // Any listing takes the lock, also that of a folder that is gone. The buffer holds the longest name.
+    match RawDir::new(entry.open_for_reading()?, &mut [MaybeUninit::uninit(); 320]).next() {
+        None | Some(Ok(_) | Err(Errno::NOENT)) => Ok(()),
+        Some(Err(error)) => Err(error.into()),
     }
 }
 

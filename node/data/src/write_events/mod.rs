@@ -10,6 +10,7 @@
 //! - Growth without a write. Such bytes are zero.
 
 mod changes;
+mod disks;
 mod handle;
 mod proof;
 mod ring;
@@ -29,7 +30,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags};
 
+pub(crate) use self::disks::DiskWatch;
 use self::handle::Follower;
+pub(crate) use self::handle::wait_for_lock;
 use self::proof::Probe;
 use self::tracepoints::Kind;
 use self::tracer::Tracer;
@@ -77,6 +80,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a thread panicked while it handled write events")
 }
 
+/// The kind of an entry's file system, if that reports the writes to it.
+fn find_kind(entry: &Entry) -> Result<Kind, Unavailable> {
+    let inspect = cannot("inspect the file");
+    let magic = rustix::fs::statfs(entry.alias()).map_err(&inspect)?.f_type as u32;
+    let status = rustix::fs::statx(rustix::fs::CWD, entry.alias(), AtFlags::empty(), StatxFlags::empty());
+    if status.map_err(&inspect)?.stx_attributes.contains(StatxAttributes::DAX) {
+        return Err(Unavailable::Unsupported);
+    }
+    Kind::from_magic(magic).ok_or(Unavailable::Unsupported)
+}
+
 /// Follows the writes to one regular file until it is dropped. It does not keep the file open.
 #[derive(Debug)]
 pub(crate) struct FileWatch {
@@ -87,11 +101,8 @@ pub(crate) struct FileWatch {
 impl FileWatch {
     /// Starts to follow `file`. `folder` is on the same file system, and takes a probe file without a name.
     pub(crate) fn start(file: &Entry, folder: &Entry) -> Result<Self, Unavailable> {
-        let inspect = cannot("inspect the file");
-        let magic = rustix::fs::statfs(file.alias()).map_err(&inspect)?.f_type as u32;
-        let kind = Kind::from_magic(magic).ok_or(Unavailable::Unsupported)?;
-        let status = rustix::fs::statx(rustix::fs::CWD, file.alias(), AtFlags::empty(), StatxFlags::empty());
-        if !file.metadata.is_file() || status.map_err(&inspect)?.stx_attributes.contains(StatxAttributes::DAX) {
+        let kind = find_kind(file)?;
+        if !file.metadata.is_file() {
             return Err(Unavailable::Unsupported);
         }
         if folder.metadata.dev() != file.metadata.dev() {

@@ -210,7 +210,7 @@ fn decode(
             perf::PERF_RECORD_MMAP2 => {
                 if word(64)? & ProtFlags::WRITE.bits() != 0 && word(68)? & MapFlags::SHARED.bits() != 0 {
                     let inode = Field { offset: 48, size: 8 }.read(record)?;
-                    report(file_id(word(40)?, word(44)?, inode), Change::Unknown);
+                    report(file_id(word(40)?, word(44)?, inode), Change::Unseen);
                 }
             }
             perf::PERF_RECORD_LOST if expects_notice => expects_notice = false,

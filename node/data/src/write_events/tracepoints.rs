@@ -10,12 +10,17 @@ use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};
 
 use super::changes::Change;
 use super::{Unavailable, cannot};
+use crate::tree::Identity;
 
 /// A device number in the kernel's internal encoding, and an inode number.
 pub(super) type FileId = (u64, u64);
 
 pub(super) fn file_id(major: u32, minor: u32, inode: u64) -> FileId {
     (u64::from(major) << 20 | u64::from(minor), inode)
+}
+
+pub(super) fn identify((device, inode): FileId) -> Identity {
+    (rustix::fs::makedev((device >> 20) as u32, device as u32 & 0xf_ffff), inode)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,6 +44,7 @@ impl Kind {
 enum Meaning<F> {
     Write { offset: F, length: F },
     DirectCompletion { offset: F, result: F },
+    DirectSubmission,
     FreeFrom(F),
     Unknown,
 }
@@ -93,7 +99,11 @@ pub(super) const DIRECT: &[Tracepoint] = &[
         ..unknown("iomap/iomap_dio_complete")
     },
     // The flags are `IOMAP_WRITE` and `IOMAP_DIRECT`.
-    Tracepoint { filter: Some(c"flags & 1 && flags & 16"), ..unknown("iomap/iomap_iter") },
+    Tracepoint {
+        filter: Some(c"flags & 1 && flags & 16"),
+        meaning: Meaning::DirectSubmission,
+        ..unknown("iomap/iomap_iter")
+    },
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -165,6 +175,7 @@ impl Layout {
                 Meaning::DirectCompletion { offset: field(offset)?, result: field(result)? }
             }
             Meaning::FreeFrom(offset) => Meaning::FreeFrom(field(offset)?),
+            Meaning::DirectSubmission => Meaning::DirectSubmission,
             Meaning::Unknown => Meaning::Unknown,
         };
         Some(Self {
@@ -204,6 +215,7 @@ impl Layout {
                 }
             }
             Meaning::FreeFrom(offset) => Change::FreeFrom(offset.read(event)?),
+            Meaning::DirectSubmission => Change::Unseen,
             Meaning::Unknown => Change::Unknown,
         };
         for inode in &self.inodes {

@@ -6,12 +6,13 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::event::{EventfdFlags, epoll};
 
 use super::changes::{Change, Changes};
+use super::disks::Activity;
 use super::ring::Ring;
 use super::tracepoints::{FileId, Kind, Layout, Tracepoint, file_id};
 use super::{Unavailable, cannot, lock};
@@ -53,6 +54,7 @@ impl Tracer {
             listener: None,
             epoch: Epoch(0),
             subscribers: BTreeMap::new(),
+            activities: Vec::new(),
             next_number: 0,
             device_events: File::open("/sys/kernel/uevent_seqnum")?,
             checked: (Instant::now(), [0; 24]),
@@ -91,6 +93,13 @@ impl Tracer {
         let key = (file, state.next_number);
         state.subscribers.insert(key, Changes::default());
         Subscription { tracer: Arc::clone(self), key }
+    }
+
+    /// Collects the files of all events from now on.
+    pub(super) fn subscribe_to_all(&self) -> Arc<Mutex<Activity>> {
+        let activity = Arc::default();
+        lock(&self.state).activities.push(Arc::downgrade(&activity));
+        activity
     }
 
     /// The current epoch and its processors, or `None` while the events cannot be opened.
@@ -151,6 +160,7 @@ pub(super) struct State {
     listener: Option<Listener>,
     epoch: Epoch,
     subscribers: BTreeMap<(FileId, u64), Changes>,
+    activities: Vec<Weak<Mutex<Activity>>>,
     next_number: u64,
     /// The kernel's count of device events. It grows when a processor comes online.
     device_events: File,
@@ -162,20 +172,33 @@ impl State {
     fn drain(&mut self) {
         let Some(listener) = &mut self.listener else { return };
         let mut is_complete = true;
+        let mut activity = Activity::default();
         for ring in &mut listener.rings {
             is_complete &= ring.drain(&listener.layouts, |file, change| {
+                if !self.activities.is_empty() {
+                    activity.add(file, &change);
+                }
                 for (_, changes) in self.subscribers.range_mut((file, 0)..=(file, u64::MAX)) {
                     changes.add(change.clone());
                 }
             });
         }
+        self.publish(&activity);
         if !is_complete {
             self.start_epoch();
         }
     }
 
+    fn publish(&mut self, new: &Activity) {
+        self.activities.retain(|activity| activity.strong_count() > 0);
+        for activity in self.activities.iter().filter_map(Weak::upgrade) {
+            lock(&activity).merge(new);
+        }
+    }
+
     fn start_epoch(&mut self) {
         self.epoch.0 += 1;
+        self.publish(&Activity { is_incomplete: true, ..Activity::default() });
         for changes in self.subscribers.values_mut() {
             changes.add(Change::Unknown);
         }

@@ -150,6 +150,12 @@ impl MappedFile {
         Self { mapping: Mapping::new(file, length).unwrap(), length }
     }
 
+    pub(crate) fn set_writable(&mut self, is_writable: bool) {
+        let access = libc::PROT_READ | if is_writable { libc::PROT_WRITE } else { 0 };
+        // SAFETY: this is the whole mapping, to which no reference exists.
+        assert_eq!(unsafe { libc::mprotect(self.mapping.start.cast(), self.length, access) }, 0);
+    }
+
     pub(crate) fn read_first_byte(&self) -> u8 {
         // SAFETY: a mapping is never empty.
         unsafe { self.mapping.start.read_volatile() }

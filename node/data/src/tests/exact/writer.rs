@@ -5,17 +5,24 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use dunlin_gossip::hash::{hash64, mix};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
+use rustix::fs::{CWD, FallocateFlags, RenameFlags};
 
 use crate::write_events::ways::{self, ALIGNMENT, MappedFile};
 
-pub(super) const FOLDERS: [&str; 2] = ["d", "e"];
+/// Two of these exist at a time, at first the first two.
+pub(super) const FOLDERS: [&str; 3] = ["d", "e", "f"];
+/// Mappings and hard links stop a tail, as direct I/O does before Linux 6.4. So beside a tail, the writer uses them
+/// only in the first steps of each cycle.
+const CYCLE: usize = 400;
+const MAPPING_STEPS: usize = 40;
+const DIRECT_STEPS: usize = 200;
 const PAGE_WORDS: usize = ALIGNMENT / 8;
 /// Files have about this many pages, which is several blocks.
 const PAGES: usize = 24;
@@ -51,11 +58,17 @@ enum Held {
     Direct(File),
     /// The file's descriptor is closed. The mapping has this many words.
     Mapped(MappedFile, usize),
+    /// A mapping that `mprotect` has made read-only.
+    Protected(MappedFile, usize),
 }
 
 struct Writer {
     rng: ChaCha8Rng,
     notes: File,
+    /// The position in the [`CYCLE`].
+    phase: usize,
+    /// The last one does not exist.
+    folders: [&'static str; 3],
     names: BTreeMap<String, u64>,
     files: BTreeMap<u64, (Inode, Held)>,
     digests: BTreeMap<u64, u64>,
@@ -70,17 +83,22 @@ fn to_bytes(words: &[u64]) -> Vec<u8> {
 }
 
 /// Makes one step in `original` for each byte of the standard input.
-pub(super) fn run(folder: &Path) {
+pub(super) fn run(folder: &Path, has_tail: bool) {
     std::env::set_current_dir(folder.join("original")).unwrap();
     let mut writer = Writer {
         rng: ChaCha8Rng::seed_from_u64(std::process::id().into()),
         notes: File::options().append(true).open(folder.join("notes")).unwrap(),
+        phase: 0,
+        folders: FOLDERS,
         names: BTreeMap::new(),
         files: BTreeMap::new(),
         digests: BTreeMap::new(),
     };
-    for _ in io::stdin().lock().bytes() {
+    while rustix::io::retry_on_intr(|| rustix::io::read(io::stdin(), &mut [0])) == Ok(1) {
         writer.step();
+        if has_tail {
+            writer.advance_phase();
+        }
     }
 }
 
@@ -92,8 +110,23 @@ impl Writer {
         self.notes.write_all(&digest.to_ne_bytes()).unwrap();
     }
 
+    fn advance_phase(&mut self) {
+        self.phase = (self.phase + 1) % CYCLE;
+        for (_, held) in self.files.values_mut() {
+            *held = match std::mem::replace(held, Held::Not) {
+                Held::Mapped(mut mapped, length) if self.phase >= MAPPING_STEPS => {
+                    mapped.set_writable(false);
+                    Held::Protected(mapped, length)
+                }
+                Held::Direct(_) if self.phase >= DIRECT_STEPS => Held::Not,
+                other => other,
+            };
+        }
+    }
+
     fn choose_name(&mut self) -> String {
-        format!("{}{}", ["", "d/", "e/"][self.rng.random_range(0..3)], self.rng.random_range(0..3))
+        let folder = ["", self.folders[0], self.folders[1]][self.rng.random_range(0..3)];
+        Path::new(folder).join(self.rng.random_range(0..3).to_string()).display().to_string()
     }
 
     fn step(&mut self) {
@@ -121,8 +154,8 @@ impl Writer {
                 self.note(number);
                 fs::rename(name, other).unwrap();
             }
-            3 if self.rng.random() => self.swap_folders(number),
-            4..=12 if !self.names.contains_key(&other) => {
+            3 => self.rename_folder(number),
+            4..=12 if self.phase < MAPPING_STEPS && !self.names.contains_key(&other) => {
                 self.names.insert(other.clone(), number);
                 self.note(number);
                 fs::hard_link(name, other).unwrap();
@@ -133,7 +166,7 @@ impl Writer {
                 self.note(number);
                 fs::set_permissions(name, mode).unwrap();
             }
-            14..=17 if !matches!(held, Held::Mapped(..)) => {
+            14..=17 if !matches!(held, Held::Mapped(..) | Held::Protected(..)) => {
                 let length = self.rng.random_range(0..PAGES * PAGE_WORDS);
                 inode.words.resize(length, 0);
                 self.note(number);
@@ -142,10 +175,21 @@ impl Writer {
             18..=24 => {
                 *held = match self.rng.random_range(0..5) {
                     0 => Held::Buffered(open(&name)),
-                    1 => Held::Direct(ways::open_direct(&open(&name))),
-                    2 if !inode.words.is_empty() => Held::Mapped(MappedFile::new(&open(&name)), inode.words.len()),
+                    1 if self.phase < DIRECT_STEPS => Held::Direct(ways::open_direct(&open(&name))),
+                    3 => Held::Buffered(File::options().write(true).custom_flags(libc::O_DSYNC).open(&name).unwrap()),
+                    2 if self.phase < MAPPING_STEPS && !inode.words.is_empty() => {
+                        Held::Mapped(MappedFile::new(&open(&name)), inode.words.len())
+                    }
                     _ => Held::Not,
                 };
+            }
+            25..=26 => {
+                let start = self.rng.random_range(0..PAGES * PAGE_WORDS);
+                let length = self.rng.random_range(1..4 * PAGE_WORDS);
+                inode.words.iter_mut().skip(start).take(length).for_each(|word| *word = 0);
+                self.note(number);
+                let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                rustix::fs::fallocate(open(&name), mode, 8 * start as u64, 8 * length as u64).unwrap();
             }
             _ => {
                 let mut kept = std::mem::replace(held, Held::Not);
@@ -155,15 +199,20 @@ impl Writer {
         }
     }
 
-    fn swap_folders(&mut self, any_file: u64) {
+    /// Swaps the two folders, or gives the first one the free name.
+    fn rename_folder(&mut self, any_file: u64) {
+        let (other, flags) = if self.rng.random() { (1, RenameFlags::EXCHANGE) } else { (2, RenameFlags::NOREPLACE) };
+        let from = self.folders[0];
+        let to = self.folders[other];
+        self.folders.swap(0, other);
         let swap = |name: String| match name.split_once('/') {
-            Some((folder, name)) => format!("{}/{name}", FOLDERS[usize::from(folder == FOLDERS[0])]),
-            None => name,
+            Some((folder, name)) if folder == from => format!("{to}/{name}"),
+            Some((folder, name)) if folder == to => format!("{from}/{name}"),
+            _ => name,
         };
         self.names = std::mem::take(&mut self.names).into_iter().map(|(name, file)| (swap(name), file)).collect();
         self.note(any_file);
-        let here = rustix::fs::CWD;
-        rustix::fs::renameat_with(here, FOLDERS[0], here, FOLDERS[1], rustix::fs::RenameFlags::EXCHANGE).unwrap();
+        rustix::fs::renameat_with(CWD, from, CWD, to, flags).unwrap();
     }
 
     fn write(&mut self, name: &str, number: u64, held: &mut Held) {
@@ -174,14 +223,22 @@ impl Writer {
                 let (offset, bytes) = self.change_word(number, *length);
                 mapped.write(offset, &bytes);
             }
-            (Held::Not, 0) if length > 0 => {
+            (Held::Protected(mapped, length), 0..=1) => {
+                let (offset, bytes) = self.change_word(number, *length);
+                mapped.set_writable(true);
+                mapped.write(offset, &bytes);
+                mapped.set_writable(false);
+            }
+            (Held::Not, 0) if self.phase < MAPPING_STEPS && length > 0 => {
                 let (offset, bytes) = self.change_word(number, length);
                 ways::by_mmap(&open(name), offset, &bytes);
             }
             (Held::Direct(file), _) => self.write_direct(file, number, direct),
-            (Held::Not, 1..=3) => self.write_direct(&ways::open_direct(&open(name)), number, direct),
+            (Held::Not, 1..=3) if self.phase < DIRECT_STEPS => {
+                self.write_direct(&ways::open_direct(&open(name)), number, direct)
+            }
             (Held::Buffered(file), _) => self.write_buffered(file, number),
-            (Held::Not, _) => self.write_buffered(&open(name), number),
+            (Held::Not | Held::Protected(..), _) => self.write_buffered(&open(name), number),
         }
     }
 
@@ -211,12 +268,17 @@ impl Writer {
 
     fn write_buffered(&mut self, file: &File, number: u64) {
         let start = self.rng.random_range(0..PAGES * PAGE_WORDS);
-        let end = start + self.rng.random_range(1..=PAGE_WORDS - start % PAGE_WORDS);
+        // Some ways take a call for each page. A reader can see half of a call that writes several.
+        let (way, most) = match ways::BUFFERED.get(self.rng.random_range(0..ways::BUFFERED.len() + 3)) {
+            Some((_, way)) => (*way, PAGE_WORDS - start % PAGE_WORDS),
+            None => (ways::by_pwrite as ways::Way, 6 * PAGE_WORDS),
+        };
+        let end = start + self.rng.random_range(1..=most);
         let words = &mut self.files.get_mut(&number).unwrap().0.words;
         words.resize(words.len().max(end), 0);
         words[start..end].fill(if self.rng.random_bool(0.1) { 0 } else { self.rng.random() });
         let bytes = to_bytes(&words[start..end]);
         self.note(number);
-        ways::BUFFERED[self.rng.random_range(0..ways::BUFFERED.len())].1(file, 8 * start as u64, &bytes);
+        way(file, 8 * start as u64, &bytes);
     }
 }
