@@ -155,6 +155,24 @@ fn standby_takes_over_after_a_blackout_and_the_idle_home_returns_without_a_probl
 }
 
 #[test]
+#[ignore = "takes half a minute"]
+fn volume_ls_says_why_a_group_with_failover_has_no_tail() {
+    if !can_run("volume_ls_says_why_a_group_with_failover_has_no_tail") {
+        return;
+    }
+    let site = Site::start(3);
+    let home = &site.hosts[0];
+    home.sh("mkdir shop; mount -t tmpfs none shop");
+    home.deploy("shop", SHOP);
+    wait_for_writes(home, "shop_data");
+    arm(home);
+    until("the note", TIMEOUT, || {
+        let listed = site.hosts[1].sh("dunlin volume ls 2>&1");
+        if listed.contains("because its home's file system is not ext4 or XFS") { Ok(()) } else { Err(listed) }
+    });
+}
+
+#[test]
 fn shutdown_moves_the_data_with_its_last_write() {
     if !can_run_systemd("shutdown_moves_the_data_with_its_last_write") {
         return;

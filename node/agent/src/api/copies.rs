@@ -87,6 +87,15 @@ impl Held {
         Some(format!("much of its group was deleted; `dunlin volume history {volume}` has the state from before"))
     }
 
+    /// The note on a copy that gets no writes between its cuts.
+    fn describe_missing_tail(&self) -> Option<String> {
+        let why = match self.copy.takes_tails {
+            true => self.copy.tail_obstacle.as_deref()?,
+            false => "its standby runs an older version",
+        };
+        Some(format!("a takeover would lose its last seconds of writes, because {why}"))
+    }
+
     fn into_surveyed(self) -> SurveyedCopy {
         let age = Duration::from_millis(self.age_ms(self.copy.at));
         let HeldCopy { group, roots, number, is_half_deleted, .. } = self.copy;
@@ -174,6 +183,9 @@ pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow
                 it.copy.group == id && group.standby == Some(it.node) && covers(current.map(|(root, _)| root), &volume)
             };
             row.notes.extend(held.iter().find(is_copy).and_then(|it| it.describe_deletion(&volume)));
+            if view.wants_failover(group) {
+                row.notes.extend(held.iter().find(is_copy).and_then(Held::describe_missing_tail));
+            }
             // A standby whose clock has gone back does not know the age of its copy.
             row.copy = held.iter().find(is_copy).filter(|it| it.copy.at <= it.copy.now).map(|it| CopyFigures {
                 behind_ms: it.age_ms(it.copy.at),

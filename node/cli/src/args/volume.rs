@@ -138,7 +138,7 @@ pub(crate) enum Level {
     Off,
     /// A second copy with history, which `dunlin volume promote` puts to use
     Standby,
-    /// A standby that takes over by itself, without the last seconds of writes; needs three nodes
+    /// A standby that takes over by itself, and can lack the last writes; needs three nodes
     Failover,
 }
 

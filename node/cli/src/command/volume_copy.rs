@@ -20,7 +20,7 @@ pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 const COSTS_OF_FAILOVER: [&str; 3] = [
-    "- a takeover lacks the last seconds of writes; the old host keeps them for you once it is back",
+    "- a takeover can lack the last writes; the old host keeps them for you once it is back",
     "- the services pause whenever their host cannot reach a majority of the nodes for 9 s",
     "- the standby also takes over if their host's agent crashes, and is not back within 7 s",
 ];

@@ -93,7 +93,8 @@ impl View {
     }
 
     /// True if a member of a group asks for failover. The group fails over as one.
-    pub(crate) fn wants_failover(&self, group: &DataGroup) -> bool {
+    #[must_use]
+    pub fn wants_failover(&self, group: &DataGroup) -> bool {
         let mut protections = group.members.keys().filter_map(|name| self.protection_of(name));
         protections.any(|protection| protection.level == ProtectionLevel::Failover)
     }

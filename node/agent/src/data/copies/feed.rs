@@ -61,16 +61,25 @@ enum FeedRequest {
 /// The feed of one group.
 #[derive(Debug)]
 pub(super) struct Feeding {
-    _sending: Sending,
+    sending: Sending,
     requests: mpsc::Sender<FeedRequest>,
     pub(super) last_cut: LastCut,
     long_pauses: LongPauses,
 }
 
+impl Feeding {
+    fn request(&self, request: FeedRequest) {
+        let _has_ended = self.requests.send(request);
+        self.sending.progress.wake();
+    }
+}
+
 impl Agent {
     /// Spares a caller that needs a new cut the wait for the next one of idle data.
     pub(crate) fn hasten_cut(&self, group: GroupId) {
-        let _has_ended = self.transfers.feeds.get(&group).map(|feeding| feeding.requests.send(FeedRequest::Cut));
+        if let Some(feeding) = self.transfers.feeds.get(&group) {
+            feeding.request(FeedRequest::Cut);
+        }
     }
 
     pub(crate) fn carry_out_copy(&mut self, command: CopyCommand) {
@@ -86,7 +95,7 @@ impl Agent {
                 let long_pauses = earlier.map_or_else(|| LongPauses::new(Instant::now()), |it| it.long_pauses.clone());
                 let run = feed.run(transfer, Arc::clone(&progress), asked, last_cut.clone(), long_pauses.clone());
                 let sending = Sending { task: tokio::spawn(run).abort_handle(), progress };
-                self.transfers.feeds.insert(group, Feeding { _sending: sending, requests, last_cut, long_pauses });
+                self.transfers.feeds.insert(group, Feeding { sending, requests, last_cut, long_pauses });
             }
             CopyCommand::SaveHorizon(horizon) => {
                 self.transfers.horizons.send_replace(Some(horizon));
@@ -168,7 +177,9 @@ impl Copier {
     pub(crate) async fn check(&self, group: GroupId) -> Result<Option<String>, MoveFailure> {
         let (reply, result) = oneshot::channel();
         let ask = move |agent: &mut Agent| {
-            agent.transfers.feeds.get(&group).map(|it| it.requests.send(FeedRequest::Check(reply)).is_ok())
+            if let Some(feeding) = agent.transfers.feeds.get(&group) {
+                feeding.request(FeedRequest::Check(reply));
+            }
         };
         self.ask(ask).await?;
         result.await.unwrap_or_else(|_| Err(MoveFailure::Transient("its home is not feeding a standby".to_owned())))
@@ -187,6 +198,19 @@ impl Feed {
     async fn report(&self, outcome: FeedOutcome) {
         let report = CopyReport::Feed { group: self.group, attempt: self.attempt, outcome };
         self.copier.report(Input::Copy(Box::new(report))).await;
+    }
+
+    /// Returns a blocking function that tells whether the group should have a tail. Its level can change in a stream.
+    fn watch_level(&self) -> impl Fn() -> bool + Send + use<> {
+        let runtime = tokio::runtime::Handle::current();
+        let copier = self.copier.clone();
+        let group = self.group;
+        let is_remote = self.standby.id != copier.me;
+        let wants_failover = move |agent: &mut Agent| {
+            let view = agent.node.view();
+            view.data_groups().get(&group).is_some_and(|group| view.wants_failover(group))
+        };
+        move || is_remote && runtime.block_on(copier.ask(wants_failover)) == Ok(true)
     }
 
     async fn prepare_standby(self, images: BTreeMap<String, bool>, paths: BTreeSet<String>) {
@@ -241,6 +265,7 @@ impl Feed {
         let trusts_write_events = transfer.trusts_write_events;
         let copy_pause = transfer.copy_pause;
         let manifest = self.copier.plan_manifest(transfer, self.standby.id);
+        let wants_tail = self.watch_level();
         let (news, mut arriving) = unbounded_channel();
         let cutting = link.run(move |channel| {
             let mut sender = Sender::start(&originals, channel, writers, progress)?;
@@ -249,7 +274,7 @@ impl Feed {
                 sender.distrust_write_events();
             }
             let pauses = PausePolicy::new(copy_pause, long_pauses, &originals);
-            Cutter::new(sender, news, requests, last_cut, pauses).run()
+            Cutter::new(sender, news, requests, last_cut, pauses).run(wants_tail)
         });
         let forward = async {
             let mut is_marked = false;
@@ -315,8 +340,9 @@ impl Cutter {
     }
 
     /// Blocks until the stream fails.
-    fn run(mut self) -> Result<Infallible, CopyError> {
+    fn run(mut self, wants_tail: impl Fn() -> bool) -> Result<Infallible, CopyError> {
         let error = loop {
+            self.sender.wants_tail = wants_tail();
             if let Err(error) = self.cut_and_wait() {
                 break error;
             }
@@ -368,7 +394,7 @@ impl Cutter {
                 continue;
             }
             let wait = if now < earliest { IDLE_INTERVAL.min(earliest - now) } else { IDLE_POLL.min(latest - now) };
-            match self.requests.recv_timeout(wait) {
+            match self.requests.recv_timeout(if self.sender.has_tail() { Duration::ZERO } else { wait }) {
                 Ok(FeedRequest::Cut) => {
                     if long_pause.is_some() {
                         self.pauses.schedule.request(Instant::now());
@@ -386,7 +412,7 @@ impl Cutter {
                     self.waiting.push(reply);
                     self.sender.begin_check();
                 }
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => self.sender.send_tail(now + wait)?,
                 Err(RecvTimeoutError::Disconnected) => return Err(CopyError::Cancelled),
             }
         }

@@ -51,6 +51,12 @@ pub(crate) struct HeldCopy {
     /// True if recent cuts have found no change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_idle: bool,
+    /// True if that node takes the writes between two cuts. Version 0.3.0 does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) takes_tails: bool,
+    /// Why the home sends no such writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tail_obstacle: Option<String>,
     pub(crate) points: Vec<Point>,
     /// The folder with the repository and its password.
     pub(crate) history: PathBuf,
@@ -96,6 +102,8 @@ fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
         bytes: cut.as_ref().map_or(0, |cut| cut.bytes),
         is_half_deleted: copy.is_half_deleted(),
         is_idle: cut.as_ref().is_some_and(|cut| is_idle(cut.changed_at, cut.at, clock::wall())),
+        takes_tails: true,
+        tail_obstacle: copy.tail_obstacle(),
         // The home learns of a history that cannot be read.
         points: copy.points().unwrap_or_default(),
         history: copy.history_folder(),

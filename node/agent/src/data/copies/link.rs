@@ -9,7 +9,8 @@ use dunlin_core::contract::MoveFailure;
 use dunlin_data::Channel;
 use dunlin_drivers::on_thread;
 use dunlin_peer::Stream;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use futures_util::FutureExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 /// The least and the most bytes that are read from the stream at once. An idle stream holds the least.
@@ -17,6 +18,8 @@ const MIN_CHUNK: usize = 4 * 1024;
 const MAX_CHUNK: usize = 256 * 1024;
 /// The chunks that may wait in each direction.
 const QUEUE: usize = 4;
+/// The most bytes that are still taken from a stream that this side ends.
+const MAX_REST: u64 = 16 << 20;
 
 /// The bytes from the peer.
 struct Reader {
@@ -32,6 +35,48 @@ impl Read for Reader {
         let count = buffer.len().min(self.current.len());
         self.current.copy_to_slice(&mut buffer[..count]);
         Ok(count)
+    }
+}
+
+/// Feeds a [`Reader`]. When it is dropped, it hands over the bytes that have arrived: they are a home's last writes.
+struct Pump<R: AsyncRead + Unpin> {
+    stream: R,
+    chunks: mpsc::Sender<io::Result<Bytes>>,
+    /// Room for the last chunk.
+    last: Option<mpsc::OwnedPermit<io::Result<Bytes>>>,
+}
+
+impl<R: AsyncRead + Unpin> Pump<R> {
+    fn new(stream: R) -> (Self, Reader) {
+        let (sender, chunks) = mpsc::channel(QUEUE + 1);
+        let last = sender.clone().try_reserve_owned().ok();
+        (Self { stream, chunks: sender, last }, Reader { chunks, current: Bytes::new() })
+    }
+
+    async fn run(mut self) {
+        let mut capacity = MIN_CHUNK;
+        // The room comes first, so that no chunk is dropped with this future.
+        while let Ok(room) = self.chunks.reserve().await {
+            let mut chunk = BytesMut::with_capacity(capacity);
+            let read = self.stream.read_buf(&mut chunk).await;
+            capacity = (4 * chunk.len()).clamp(MIN_CHUNK, MAX_CHUNK);
+            let is_last = !matches!(read, Ok(1..));
+            room.send(read.map(|_| chunk.freeze()));
+            if is_last {
+                self.last = None;
+                break;
+            }
+        }
+    }
+}
+
+impl<R: AsyncRead + Unpin> Drop for Pump<R> {
+    fn drop(&mut self) {
+        let Some(room) = self.last.take().filter(|_| !self.chunks.is_closed()) else { return };
+        let mut rest = Vec::new();
+        let mut stream = (&mut self.stream).take(MAX_REST);
+        while let Some(Ok(1..)) = stream.read_buf(&mut rest).now_or_never() {}
+        room.send(Ok(rest.into()));
     }
 }
 
@@ -69,8 +114,8 @@ impl Link {
         UnixStream::pair().map(|(near, far)| (Self::Local(near), Self::Local(far)))
     }
 
-    /// Runs `work` on a new thread, and returns once its output is sent. If this future is dropped, its reads and
-    /// writes fail.
+    /// Runs `work` on a new thread, and returns once its output is sent. If this future is dropped, its writes
+    /// fail, and its reads end with the bytes that have arrived.
     pub(super) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce(Channel) -> T + Send + 'static,
@@ -88,24 +133,12 @@ impl Link {
 }
 
 async fn run_remote<T: Send + 'static>(
-    Stream { mut send, mut recv }: Stream,
+    Stream { mut send, recv }: Stream,
     work: impl FnOnce(Channel) -> T + Send + 'static,
 ) -> Result<T, MoveFailure> {
-    let (to_reader, chunks) = mpsc::channel(QUEUE);
+    let (pump, reader) = Pump::new(recv);
     let (writer, mut written) = mpsc::channel::<Vec<u8>>(QUEUE);
-    let channel = Channel::new(Reader { chunks, current: Bytes::new() }, Writer(writer));
-    let read = async move {
-        let mut capacity = MIN_CHUNK;
-        loop {
-            let mut chunk = BytesMut::with_capacity(capacity);
-            let read = recv.read_buf(&mut chunk).await;
-            capacity = (4 * chunk.len()).clamp(MIN_CHUNK, MAX_CHUNK);
-            let is_last = !matches!(read, Ok(1..));
-            if to_reader.send(read.map(|_| chunk.freeze())).await.is_err() || is_last {
-                break;
-            }
-        }
-    };
+    let channel = Channel::new(reader, Writer(writer));
     let write = async move {
         while let Some(chunk) = written.recv().await
             && send.write_all(&chunk).await.is_ok()
@@ -115,6 +148,21 @@ async fn run_remote<T: Send + 'static>(
     tokio::pin!(write_and_wait);
     tokio::select! {
         result = &mut write_and_wait => result,
-        () = read => write_and_wait.await,
+        () = pump.run() => write_and_wait.await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_reader_gets_all_bytes_that_arrived_before_the_interruption() {
+        let arrived: Vec<u8> = (0..=250).cycle().take(2 * QUEUE * MAX_CHUNK).collect();
+        let (pump, mut reader) = Pump::new(&arrived[..]);
+        assert_eq!(pump.run().now_or_never(), None);
+        let mut read = Vec::new();
+        reader.read_to_end(&mut read).unwrap();
+        assert!(read == arrived);
     }
 }
