@@ -178,7 +178,7 @@ step_upgrade-data() {
 # Power cuts and shutdowns under real applications; each returns, and no row is lost for good
 step_applications() {
   prepare_hosts
-  DUNLIN_SYSTEMD=1 run_tool figures 8 --only takeover --only sqlite --only wordpress --only reboot
+  DUNLIN_SYSTEMD=1 run_tool figures 8 --only takeover --only sqlite --only wordpress --only losses --only reboot
 }
 
 # An hour of packet loss, busy processors and restarts of agents brings no takeover; runs only by name

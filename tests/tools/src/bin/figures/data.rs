@@ -154,8 +154,9 @@ fn run_in(site: &Site, service: &str, script: &str) -> Result<String, String> {
 }
 
 /// Starts a database of 1 GB on the first host, and its client on the second.
-fn start_postgres(image: &OsStr) -> Site {
-    let site = start_site();
+fn start_postgres(image: &OsStr, hosts: u8) -> Site {
+    let site = Site::start(hosts);
+    site.hosts[0].sh("dunlin volume protect off");
     site.import_image("debian-apps", image);
     site.hosts[0].sh("mkdir -p shop/data; chmod 777 shop/data");
     site.hosts[0].deploy("shop", POSTGRES);
@@ -171,18 +172,35 @@ fn warm_up(site: &Site) {
 
 /// The client runs beside the database, because a tunnel in user space would take more of the cores than the copy.
 fn count_transactions(site: &Site) -> f64 {
-    let said = run_in(site, "db", &format!("pgbench -n -c 4 -T {WINDOW}")).expect("pgbench");
+    let said = run_in(site, "db", &format!("taskset -c 0 pgbench -n -c 4 -T {WINDOW}")).expect("pgbench");
     let rate = said.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());
     rate.expect("a rate")
 }
 
+/// Gives the database the first core, and the other hosts the rest. The home's agent runs where the kernel puts it.
+fn separate_cores(site: &Site) {
+    let last = std::thread::available_parallelism().map_or(1, usize::from) - 1;
+    assert!(last > 0, "the standby needs a second core");
+    let pin = |cores: &str| {
+        format!("cd /proc; taskset -apc {cores} 1; for pid in [0-9]*; do taskset -apc {cores} $pid || :; done")
+    };
+    run_in(site, "db", &pin("0")).expect("taskset");
+    for host in &site.hosts[1..] {
+        host.sh(&pin(&format!("1-{last}")));
+    }
+}
+
 pub(crate) fn measure_postgres(image: &OsStr, runs: usize) -> Vec<Figure> {
-    let site = start_postgres(image);
+    // Only the level `failover` has a tail, and it needs three hosts.
+    let site = start_postgres(image, 3);
     let home = &site.hosts[0];
     // The disks of a site are files on one device, and the standby is to have another.
-    site.hosts[1]
-        .sh("for folder in shop /var/lib/dunlin/copies; do mkdir -p $folder; mount -t tmpfs none $folder; done");
+    for host in &site.hosts[1..] {
+        host.sh("for folder in shop /var/lib/dunlin/copies; do mkdir -p $folder; mount -t tmpfs none $folder; done");
+    }
+    separate_cores(&site);
     let mut ratios = Vec::new();
+    let mut tail_ratios = Vec::new();
     let mut lags = Vec::new();
     for _ in 0..runs {
         protect(home);
@@ -197,15 +215,26 @@ pub(crate) fn measure_postgres(image: &OsStr, runs: usize) -> Vec<Figure> {
             }
             load.join().expect("pgbench")
         });
+
+        home.sh("dunlin volume protect failover");
+        warm_up(&site);
+        let with_tail = count_transactions(&site);
+        let rows = home.query("copies").expect("the copies").to_string();
+        assert!(!rows.contains("a takeover would lose"), "the database has had no tail: {rows}");
+        tail_ratios.push(protected / with_tail);
+
         home.sh("dunlin volume protect off");
         warm_up(&site);
         let plain = count_transactions(&site);
-        eprintln!("transactions a second: {plain:.0} plain, {protected:.0} with a standby");
+        eprintln!(
+            "transactions a second: {plain:.0} plain, {protected:.0} with cuts alone, {with_tail:.0} with a tail"
+        );
         ratios.push(plain / protected);
     }
     vec![
         Figure::new("lag of a busy 1 GB PostgreSQL", "s", [Some(2.0), None], lags),
         Figure::new("its time for a transaction, to the plain folder", "ratio", [Some(1.0 / 0.9), None], ratios),
+        Figure::new("that time with a tail, to cuts alone", "ratio", [Some(1.0 / 0.9), None], tail_ratios),
     ]
 }
 
@@ -213,7 +242,7 @@ pub(crate) fn measure_drains(image: &OsStr, runs: usize) -> Vec<Figure> {
     let mut pauses = Vec::new();
     let mut lost = Vec::new();
     for _ in 0..runs {
-        let site = start_postgres(image);
+        let site = start_postgres(image, 2);
         let home = &site.hosts[0];
         protect(home);
         wait_for_history(home);

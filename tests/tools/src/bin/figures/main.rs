@@ -34,7 +34,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 27] = [
+const NAMES: [&str; 28] = [
     "deploy",
     "agent",
     "idle",
@@ -57,6 +57,7 @@ const NAMES: [&str; 27] = [
     "takeover",
     "sqlite",
     "wordpress",
+    "losses",
     "reboot",
     "endurance",
     "images",

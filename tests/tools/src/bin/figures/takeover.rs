@@ -1,12 +1,13 @@
 //! Figures of failover: a client behind the router adds rows to a real application while its hosts fail.
 
 mod applications;
+mod losses;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use applications::{Application, BLOG, Client, NOTES, SHOP};
+use applications::{Application, BLOG, Client, NOTES, ROWS, SHOP};
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Init, Machine, Site, can_run_systemd};
 use dunlin_tests::wait::watch_until;
@@ -40,6 +41,9 @@ pub(crate) fn figures(is_wanted: impl Fn(&str) -> bool, runs: usize, few: usize)
         if can_measure(name, application) {
             figures.extend(measure_cuts(application, runs));
         }
+    }
+    if can_measure("losses", &ROWS) {
+        figures.extend(losses::measure(runs));
     }
     if can_measure("reboot", &SHOP) && can_run_systemd("figures of a shutdown") {
         figures.extend(measure_clean_ends(few));

@@ -56,6 +56,9 @@ for row, in sqlite3.connect('/point/notes.db').execute('select id from acked'): 
     ..SHOP
 };
 
+pub(super) const ROWS: Application =
+    Application { name: "rows", title: "PostgreSQL and SQLite", volume: "rows_db", path: "/postgres", ..SHOP };
+
 pub(super) const BLOG: Application = Application {
     name: "blog",
     title: "nginx, WordPress and MariaDB",
@@ -84,13 +87,17 @@ impl Application {
     }
 
     pub(super) fn deploy(&self, site: &Site, client: &mut Client) {
+        self.deploy_as(self.name, site, client);
+    }
+
+    pub(super) fn deploy_as(&self, stack: &str, site: &Site, client: &mut Client) {
         let host = &site.hosts[0];
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../apps").join(self.name);
         for file in fs::read_dir(&folder).expect("the folder of the application").flatten() {
             let content = fs::read(file.path()).expect("a file");
-            host.write(&format!("/root/{}/{}", self.name, file.file_name().display()), content);
+            host.write(&format!("/root/{stack}/{}", file.file_name().display()), content);
         }
-        host.deploy(self.name, &fs::read_to_string(folder.join("compose.yaml")).expect("the Compose file"));
+        host.deploy(stack, &fs::read_to_string(folder.join("compose.yaml")).expect("the Compose file"));
         if let Some((path, form)) = self.installer {
             let url = format!("http://{}{path}", client.address);
             watch_until("the installer", TIMEOUT, || site.laptop.run("curl", &["--fail", "--data", form, &url]));
@@ -123,13 +130,28 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// A client for another page, whose rows follow those of this one.
+    pub(super) const fn continue_at(&self, path: &'static str) -> Self {
+        Self { address: self.address, path, next_row: self.next_row, acknowledged: BTreeMap::new() }
+    }
+
+    pub(super) fn count_acknowledged(&self) -> usize {
+        self.acknowledged.len()
+    }
+
     /// Adds a row, and pauses. Returns when the application confirmed it.
     pub(super) fn add_row(&mut self, laptop: &Machine) -> Option<Instant> {
+        let confirmed = self.request_row(laptop);
+        sleep(REQUEST_PAUSE);
+        confirmed
+    }
+
+    /// Adds a row. Returns when the application confirmed it.
+    pub(super) fn request_row(&mut self, laptop: &Machine) -> Option<Instant> {
         self.next_row += 1;
         let page = laptop.get(self.address, &format!("{}?add={}", self.path, self.next_row));
         let confirmed = page.is_ok_and(|page| page == self.next_row.to_string()).then(Instant::now);
         self.acknowledged.extend(confirmed.map(|at| (self.next_row, at)));
-        sleep(REQUEST_PAUSE);
         confirmed
     }
 
