@@ -80,7 +80,7 @@ impl World {
             }
             Coordinator::Stranger => {
                 let members = [(VolumeName("other".to_owned()), Hlc(0))].into();
-                let source = Source { standby: Err(String::new()), lag: None, members };
+                let source = Source { standby: Err(String::new()), lag: None, awaits_cut: true, members };
                 ("other", String::new(), Sources { groups: [(STRANGER_GROUP, source)].into(), ..Sources::default() })
             }
         };

@@ -47,6 +47,8 @@ type Freezer = Option<UnixStream>;
 #[derive(Debug, Default)]
 pub(crate) struct Freezes {
     turn: Arc<RwLock<Freezer>>,
+    /// Long pauses have their own freezer, so that the cuts of other groups need not wait.
+    long_turn: Arc<RwLock<Freezer>>,
     /// True once this node makes cuts.
     are_expected: AtomicBool,
     /// The data of each container that is being started, and the volumes that are being deleted.
@@ -107,6 +109,11 @@ impl Freezes {
         self.long_pause_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The most time that a long pause in progress can still take.
+    pub(crate) fn long_pause_left(&self) -> Duration {
+        self.long_pause_end().map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
+    }
+
     /// True if a long pause may be why a health check that began then has failed. That holds for each service of this
     /// host, because its check may need a paused one.
     pub(crate) fn excuses_check(&self, began: Instant) -> bool {
@@ -114,8 +121,11 @@ impl Freezes {
     }
 
     /// Waits for the end of a freeze. No other begins while the result lives. None if this node makes no cuts.
-    pub(crate) async fn hold_off(&self) -> Option<OwnedRwLockReadGuard<Freezer>> {
-        if self.are_expected.load(Ordering::Relaxed) { Some(Arc::clone(&self.turn).read_owned().await) } else { None }
+    pub(crate) async fn hold_off(&self) -> Option<[OwnedRwLockReadGuard<Freezer>; 2]> {
+        if !self.are_expected.load(Ordering::Relaxed) {
+            return None;
+        }
+        Some([Arc::clone(&self.long_turn).read_owned().await, Arc::clone(&self.turn).read_owned().await])
     }
 }
 
@@ -252,7 +262,9 @@ impl Writers for Containers {
             std::thread::sleep(START_POLL);
         }
         self.refresh()?;
-        let mut turn = self.runtime.block_on(Arc::clone(&self.engine.freezes.turn).write_owned());
+        let freezes = &self.engine.freezes;
+        let lock = if self.limit > FREEZE_LIMIT { &freezes.long_turn } else { &freezes.turn };
+        let mut turn = self.runtime.block_on(Arc::clone(lock).write_owned());
         if turn.is_none() {
             let _context = self.runtime.enter();
             *turn = Some(start_freezer(&self.program)?);

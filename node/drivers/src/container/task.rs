@@ -407,6 +407,9 @@ impl ContainerTask {
         if live.may_be_paused() {
             return live.kill().await;
         }
+        // A container cannot use its grace period while it is paused for a copy.
+        let pause = if policy.grace.is_zero() { Duration::ZERO } else { self.engine.freezes.long_pause_left() };
+        let policy = &StopPolicy { grace: policy.grace.saturating_add(pause), ..policy.clone() };
         let hooks = hooks::pre_stop(&live.options).to_vec();
         if !hooks.is_empty() && live.stop.is_none() && !policy.grace.is_zero() {
             return live.stop_after_hooks(&self.engine, hooks, policy);

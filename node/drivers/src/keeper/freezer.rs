@@ -14,7 +14,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use dunlin_data::ControlGroup;
+use dunlin_data::{ControlGroup, FREEZE_LIMIT};
 use nix::unistd::setsid;
 
 use super::freeze::{Freeze, POLL};
@@ -43,11 +43,16 @@ pub(super) fn run() -> io::Result<()> {
     serve(&UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
 
+/// An agent of 0.3.0 sends no limit. It starts this freezer if its program has been replaced.
+fn parse_request(line: &str) -> serde_json::Result<(Vec<ControlGroup>, Duration)> {
+    serde_json::from_str(line).or_else(|_| serde_json::from_str(line).map(|groups| (groups, FREEZE_LIMIT)))
+}
+
 fn serve(mut agent: &UnixStream) -> io::Result<()> {
     let mut input = BufReader::new(agent);
     let mut line = String::new();
     while input.read_line(&mut line)? > 0 {
-        let (groups, limit): (Vec<ControlGroup>, Duration) = serde_json::from_str(&std::mem::take(&mut line))?;
+        let (groups, limit) = parse_request(&std::mem::take(&mut line))?;
         let deadline = Instant::now() + limit;
         let frozen = Frozen(groups.into_iter().map(|group| Freeze::begin(group, deadline)).collect());
         let mut is_complete = frozen.is_complete();
@@ -73,8 +78,6 @@ fn serve(mut agent: &UnixStream) -> io::Result<()> {
 mod tests {
     use std::fs;
 
-    use dunlin_data::FREEZE_LIMIT;
-
     use super::*;
 
     /// Has a freezer freeze a file that stands in for a group of version 1, and runs `then` with the socket.
@@ -92,6 +95,11 @@ mod tests {
         then(agent);
         let _ends_either_way = freezer.join().unwrap();
         fs::read_to_string(state).unwrap()
+    }
+
+    #[test]
+    fn request_of_an_older_agent_gets_the_usual_limit() {
+        assert_eq!(parse_request(r#"[{"V2":"/a"}]"#).unwrap(), (vec![ControlGroup::V2("/a".into())], FREEZE_LIMIT));
     }
 
     #[test]

@@ -147,7 +147,7 @@ impl Backups {
     }
 
     async fn upload(&self, access: &Access, group: GroupId, source: Source) -> (GroupId, Result<Upload, String>) {
-        let job = Job::Upload { access: access.clone(), group, awaits_cut: source.lag.is_none() };
+        let job = Job::Upload { access: access.clone(), group, awaits_cut: source.awaits_cut };
         (group, async { self.ask(source.standby?, job).await.map_err(|Failure(why)| why) }.await)
     }
 

@@ -87,8 +87,10 @@ pub fn list_left_out(view: &View) -> Vec<String> {
 pub struct Source {
     /// The node that has it, or why none has.
     pub standby: Result<NodeId, String>,
-    /// Why it lacks recent writes, unless a backup can expect a cut that brings them.
+    /// Why it lacks recent writes, if it does.
     pub lag: Option<String>,
+    /// True if a backup can expect a new cut, and waits for it.
+    pub awaits_cut: bool,
     /// The data that it should have.
     pub members: MovedData,
 }
@@ -133,10 +135,11 @@ fn find_source(view: &View, group: &DataGroup) -> Source {
     let lag = match &group.state {
         _ if !view.is_up(group.home) => Some(format!("its home {} is down", home_name(view, group.home))),
         CopyState::Current => None,
-        CopyState::Behind { .. } if view.allows_long_pauses(group) => None,
         CopyState::Copying => Some("its standby is still copying".to_string()),
         CopyState::Missing(why) | CopyState::Behind { why, .. } => Some(why.clone()),
         CopyState::Diverged(_) => Some("its home and its standby have diverged".to_string()),
     };
-    Source { standby, lag, members: group.members.clone() }
+    let is_behind = view.is_up(group.home) && matches!(group.state, CopyState::Behind { .. });
+    let awaits_cut = lag.is_none() || (is_behind && view.allows_long_pauses(group));
+    Source { standby, lag, awaits_cut, members: group.members.clone() }
 }

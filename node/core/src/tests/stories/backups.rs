@@ -198,7 +198,7 @@ fn restore_takes_the_last_backup_from_before_a_removal() {
 
 #[test]
 fn group_that_fails_keeps_its_last_point_and_makes_the_backup_incomplete() {
-    let source = Source { standby: Ok(id(0)), lag: None, members: [(volume("data"), Hlc(0))].into() };
+    let source = Source { standby: Ok(id(0)), lag: None, awaits_cut: true, members: [(volume("data"), Hlc(0))].into() };
     let sources =
         Sources { groups: [(GroupId(1), source)].into(), wanted: [volume("data")].into(), is_settling: false };
     let upload = |is_fresh| Ok(Upload { part: part("new"), is_fresh, added_bytes: 0 });
