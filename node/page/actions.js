@@ -127,4 +127,5 @@ async function confirmRollback(stack, update) {
 }
 
 export const rollbackButton = (stack, { id }) =>
-  hasRole('deploy') && actionButton(stack, 'Undo with data…', null, () => confirmRollback(stack, id).catch(showFailure));
+  hasRole('deploy') &&
+    actionButton(stack, 'Undo with data…', null, () => confirmRollback(stack, id).catch(showFailure));

@@ -387,7 +387,7 @@ impl World {
                 p4_overcommit::check(self, no, &replica);
                 self.write_data(no, &replica.service, version);
             }
-            ProcessStep::Resumed => self.write_data(no, self.data.volumes_of(&replica.service, behaviour.version)),
+            ProcessStep::Resumed => self.write_data(no, &replica.service, behaviour.version),
             ProcessStep::Ready => {
                 self.truth.ready(self.now, &replica, alloc);
                 self.record_ready(no, &replica);

@@ -54,7 +54,7 @@ pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
     Ok(write::code(&written))
 }
 
-/// The stack that the arguments name. A bare name that a service has too means that service, unless a flag needs a stack.
+/// The stack that the arguments name. A service with the same name wins, unless a flag needs a stack.
 fn find_stack<'a>(client: &Client, args: &'a Rollback) -> Result<Option<&'a str>, Failure> {
     let name = args.service.as_str();
     let needs_stack = args.with_data || args.list;

@@ -27,7 +27,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Removal, RemovalKind, Requester, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
-    StackManifest, StackName, Waves,
+    StackManifest, StackName, TokenId, Waves,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
@@ -137,10 +137,7 @@ impl Node {
             Request::NewVoters { lost_are_off } => {
                 self.write(quiet, self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
             }
-            Request::CheckToken { id, secret_hash, node } => {
-                self.check_token(id, &secret_hash, node, self.gossip.median_wall(wall))?;
-                Err(Reply::TokenGood)
-            }
+            Request::CheckToken { id, secret_hash, node } => self.answer_token_check(id, &secret_hash, node, wall),
             Request::Admit(entry) => self.admit(id, &entry, now, wall),
             Request::AtLeast { hlc, timeout } => {
                 self.acks.held(id, Acks::deadline(now, timeout), hlc);
@@ -193,6 +190,11 @@ impl Node {
             }
             Request::Leave => self.leave(id, now),
         }
+    }
+
+    fn answer_token_check(&self, id: TokenId, secret_hash: &[u8; 32], node: NodeId, wall: Wall) -> Started {
+        self.check_token(id, secret_hash, node, self.gossip.median_wall(wall))?;
+        Err(Reply::TokenGood)
     }
 
     fn check_accepting(&self) -> Result<(), Reply> {

@@ -356,8 +356,8 @@ impl<'a> RolloutEditor<'a> {
         Ok(batch)
     }
 
-    /// The batch that gives a service an earlier value in the rollback of its stack. A stopped service starts as after a
-    /// first deploy, so neither a pause, canaries nor a failure can bring the later revision back.
+    /// The batch that gives a service an earlier value in the rollback of its stack. A stopped service starts as after
+    /// a first deploy, so neither a pause, canaries nor a failure can bring the later revision back.
     pub(crate) fn revert(
         self,
         key: &ServiceKey,

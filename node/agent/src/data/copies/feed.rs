@@ -154,7 +154,7 @@ impl Copier {
         // The request is repeated, because a cut may fail, and the feed may begin anew.
         let ask_for_cut = move |agent: &mut Agent| {
             let Some(feeding) = agent.transfers.feeds.get(&group) else { return false };
-            let _has_ended = feeding.requests.send(FeedRequest::CutSince(asked));
+            feeding.request(FeedRequest::CutSince(asked));
             feeding.last_cut.includes(asked)
         };
         while !self.ask(ask_for_cut).await? {
@@ -403,7 +403,7 @@ impl Cutter {
                     self.reported = None;
                 }
                 Ok(FeedRequest::CutSince(asked)) => {
-                    if !self.last_cut.includes(asked) && asked.elapsed() < CUT_PATIENCE {
+                    if !self.last_cut.includes(asked) && self.failed < MAX_FAILED {
                         self.sender.is_awaited = true;
                         return Ok(());
                     }

@@ -122,7 +122,8 @@ rejections! {
         /// The data has no point from before the update.
         "no-update-point" (NotFound) {
             UpdateNotStarted { stack: StackName, id: UpdateId } =>
-                error("update {id} has not started, so it has changed no data") remedy("run `dunlin rollback {stack}/`"),
+                error("update {id} has not started, so it has changed no data")
+                remedy("run `dunlin rollback {stack}/`"),
             NoPoint { stack: StackName, id: UpdateId } =>
                 error("the data of {stack} got no point before update {id}")
                 remedy("`dunlin rollback {stack} --list` has other updates, and `dunlin volume history` other points"),
