@@ -37,6 +37,9 @@ pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
     let mut written = WrittenBody::default();
     if is_running && args.with_data && args.to.is_none() {
         eprintln!("{stack} is being rolled back already");
+        if args.json {
+            render::json(&written)?;
+        }
     } else {
         written = order(client, stack, args)?;
     }
@@ -47,7 +50,8 @@ pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
         written.revisions.clear();
     }
     if args.wait {
-        let services = client.get(ListServices)?.into_iter().map(|row| row.service);
+        let services =
+            client.get(ListServices)?.into_iter().filter(|row| row.state != "stopped").map(|row| row.service);
         let services: Vec<String> = services.filter(|name| name.starts_with(&format!("{stack}/"))).collect();
         await_services(client, &written, &services, args)?;
     }

@@ -146,8 +146,12 @@ pub(crate) fn record(cluster: Snapshot<'_>, stack: &StackName, batch: &mut Batch
     let ordered = cluster.stamp(wall);
     let last = view.updates_of(stack).next_back().and_then(|(id, _)| Some((id, read_update(cluster, stack, id)?)));
     let (id, update) = match last.filter(|(_, last)| last.is_open()) {
-        // The last version has never started, as after a typo in its tag.
+        // The last version still waits for its start, as after a typo in its tag.
         Some((id, mut last)) => {
+            if has_started(view, stack, id, &last) {
+                // A node has started it without waiting, so no later point fits the services from before it.
+                last.points = Some(ask_for_points(view, stack, id, &last));
+            }
             last.images.extend(images);
             (id, StackUpdate { ordered, ..last })
         }
@@ -189,14 +193,18 @@ fn has_stopping_replica(view: &View, stack: &StackName) -> bool {
     claims.any(|(node, _, alloc)| alloc.phase == Phase::Stopping && view.is_up(node))
 }
 
-/// The first state of each group's point.
-fn ask_for_points(view: &View, stack: &StackName, id: UpdateId, update: &StackUpdate) -> BTreeMap<GroupId, PointState> {
-    // A node may have got the services before the record of their update.
-    let has_started = view.services_of(stack).any(|(key, current)| {
+/// True if a replica of an update has started. A node may get the services before the record of their update.
+pub(crate) fn has_started(view: &View, stack: &StackName, id: UpdateId, update: &StackUpdate) -> bool {
+    view.services_of(stack).any(|(key, current)| {
         let mut claims = view.of_service(key).filter(|(.., it)| it.revision == current.revision && it.epoch.0 >= id.0);
         claims.any(|(.., it)| it.phase != Phase::Pending || it.restarts > 0)
             && is_new(update, key, &current.service.spec)
-    });
+    })
+}
+
+/// The first state of each group's point.
+fn ask_for_points(view: &View, stack: &StackName, id: UpdateId, update: &StackUpdate) -> BTreeMap<GroupId, PointState> {
+    let has_started = has_started(view, stack, id, update);
     let states = list_groups(view, stack).into_iter().map(|(id, group)| {
         (id, if has_started || find_obstacle(view, group).is_some() { PointState::Missed } else { PointState::Awaited })
     });

@@ -235,7 +235,7 @@ impl Node {
 
     fn write(
         &mut self,
-        asked: WriteRequest<'_>,
+        mut asked: WriteRequest<'_>,
         mut batch: Batch,
         keep: AckPolicy,
         now: Instant,
@@ -245,7 +245,7 @@ impl Node {
             return Err(AgentRejection::Leaving.into());
         }
         one_off::refuse_during_repair(&self.view, &batch)?;
-        rollback::refuse_changes(self.snapshot(), &batch)?;
+        asked.warnings.extend(rollback::admit_changes(self.snapshot(), &mut batch, wall)?);
         let revisions = self.revisions_of(&batch);
         history::record(self.snapshot(), &revisions, asked.externals.as_deref(), &mut batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);

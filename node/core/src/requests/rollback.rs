@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{
-    DataRollback, MoveState, MovedData, Point, PointId, PointState, RevisionId, RollbackState, Service, ServiceKey,
-    StackName, StackUpdate, Stopped, UpdateId, VolumeName,
+    DataRollback, GroupId, MoveState, MovedData, Point, PointId, PointState, RevisionId, RollbackState, Service,
+    ServiceKey, StackName, StackUpdate, Stopped, UpdateId, VolumeName,
 };
-use dunlin_gossip::time::Wall;
+use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use super::merge::specification;
@@ -25,13 +25,16 @@ use crate::data::deploy::check_rollback;
 use crate::data::homes::home_stamp;
 use crate::data::moves::orders;
 use crate::data::updates::{
-    choose_id, describe_image, find_older_node, list_services, read_update, version_of, write_update,
+    choose_id, describe_image, find_older_node, has_started, list_services, read_update, version_of, write_update,
 };
 use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 use crate::view::mounts::is_within;
 use crate::view::{View, service_key};
+
+/// How long a rollback that waits for replicas to stop refuses other changes of its stack.
+const STOP_PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn is_running(update: &StackUpdate) -> bool {
     update.rollback.as_ref().is_some_and(|rollback| rollback.state == RollbackState::Running)
@@ -89,13 +92,17 @@ pub fn choose_points(
     let update = find_update(view, stack, id)?;
     let stack = stack.clone();
     let Some(groups) = update.points.as_ref().filter(|_| !update.is_open()) else {
+        if has_started(view, &stack, id, update) {
+            return Err(StackRejection::NoPoint { stack, id });
+        }
         return Err(StackRejection::UpdateNotStarted { stack, id });
     };
     if groups.values().any(|state| *state == PointState::Missed) {
         return Err(StackRejection::NoPoint { stack, id });
     }
     listed.retain(|(source, point)| point.precedes_update == Some(id) && groups.contains_key(&source.group));
-    if groups.keys().any(|group| listed.iter().all(|(source, _)| source.group != *group)) {
+    let mut needed = groups.keys().filter(|group| !is_untouched(view, id, update, **group));
+    if needed.any(|group| listed.iter().all(|(source, _)| source.group != *group)) {
         return Err(StackRejection::PointNotFound { stack, id });
     }
 
@@ -110,6 +117,13 @@ pub fn choose_points(
     if chosen.is_empty() { Err(StackRejection::NoPoint { stack, id }) } else { Ok(chosen) }
 }
 
+/// True if an update is a rollback that has failed before it replaced a group's data. Its undo needs no point of that.
+fn is_untouched(view: &View, id: UpdateId, update: &StackUpdate, group: GroupId) -> bool {
+    let Some(DataRollback { sources, state: RollbackState::Failed(_), .. }) = &update.rollback else { return false };
+    let mut roots = sources.iter().filter(|(_, point)| point.group == group);
+    roots.all(|(root, _)| view.volumes().get(root).is_some_and(|home| home.since.0 < id.0))
+}
+
 /// The state to which a rollback takes one service.
 pub(super) struct ServiceTarget {
     pub(super) key: ServiceKey,
@@ -122,7 +136,12 @@ pub(super) struct ServiceTarget {
 pub(super) fn list_targets(view: &View, asked: &StackRollback) -> Result<Vec<ServiceTarget>, Rejection> {
     let update = find_update(view, &asked.stack, asked.update)?;
     let mut targets = Vec::new();
+    let present = list_services(view, &asked.stack);
     for (key, current) in view.services_of(&asked.stack) {
+        // A one-off run goes on, unless its data goes back.
+        if asked.sources.is_empty() && !present.contains_key(&key.service) {
+            continue;
+        }
         let service = Arc::clone(&current.service);
         let mut target = ServiceTarget { key: key.clone(), service, revision: current.revision, is_stopped: true };
         if let Some(former) = update.before.get(&key.service) {
@@ -176,6 +195,11 @@ pub fn preview(view: &View, asked: &StackRollback) -> Result<Preview, Rejection>
         return Ok(preview);
     }
 
+    if let Some(id) = find_undone_update(view, stack, asked.update) {
+        preview
+            .warnings
+            .push(format!("update {id} was undone without its data, and may have migrated it; consider --to {id}"));
+    }
     for name in view.data_of_stack(stack) {
         if !sources.keys().any(|root| is_within(&name.0, &root.0)) {
             preview.warnings.push(format!("{} has no point, and keeps its present data", name.describe()));
@@ -186,6 +210,22 @@ pub fn preview(view: &View, asked: &StackRollback) -> Result<Preview, Rejection>
         preview.other_stacks.extend(users.iter().filter(|key| key.stack != *stack).map(|key| key.stack.to_string()));
     }
     Ok(preview)
+}
+
+/// The first update before `id` whose image was taken back while its writes stayed. The point of `id` has those writes.
+fn find_undone_update(view: &View, stack: &StackName, id: UpdateId) -> Option<UpdateId> {
+    let before = &find_update(view, stack, id).ok()?.before;
+    let mut found = None;
+    for (other, earlier) in view.updates_of(stack).filter(|(other, _)| *other < id) {
+        if let Some(DataRollback { target, state: RollbackState::Done, .. }) = &earlier.rollback {
+            found = found.filter(|undone: &UpdateId| undone < target);
+        }
+        let mut updated = earlier.before.iter().filter(|(name, _)| earlier.images.contains_key(*name));
+        if updated.any(|(name, former)| before.get(name).is_some_and(|it| it.version == former.version)) {
+            found = found.or(Some(other));
+        }
+    }
+    found
 }
 
 /// The batch that gives the services their earlier versions. Empty if they have them.
@@ -246,7 +286,7 @@ pub(super) fn plan(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> 
     }
 
     // A failed rollback has left the services stopped, and may have saved some of the present data.
-    let last = view.updates_of(stack).next_back();
+    let last = view.updates_of(stack).next_back().filter(|(id, _)| id != target);
     let (id, before) = match last.filter(|(_, last)| last.rollback.is_some() && !is_overtaken(cluster, stack, last)) {
         Some((id, failed)) => (id, failed.before.clone()),
         None => (choose_id(cluster, stack, wall), list_services(view, stack)),
@@ -273,20 +313,53 @@ fn is_overtaken(cluster: Snapshot<'_>, stack: &StackName, update: &StackUpdate) 
     cluster.manifest(stack).services.values().max().is_none_or(|stamp| *stamp > update.ordered)
 }
 
-/// Refuses to change the services of a stack whose data is going back. While a home is down, a change is the way to end
-/// the rollback.
-pub(super) fn refuse_changes(cluster: Snapshot<'_>, batch: &Batch) -> Result<(), StackRejection> {
+/// True if a node that is up still has a replica of a stack.
+fn has_replicas(view: &View, stack: &StackName) -> bool {
+    let mut claims = view.services_of(stack).flat_map(|(key, _)| view.of_service(key));
+    claims.any(|(node, _, alloc)| alloc.holds_resources() && view.is_up(node))
+}
+
+/// Refuses to change the services of a stack whose data is going back, unless a home is down or a replica does not stop.
+/// The batch then cancels the open restores. Returns a warning for each root that an unfinished rollback has replaced.
+///
+/// The rollback's record stays as it is: its home may have ordered a restore meanwhile, and [`advance`] cancels that.
+pub(super) fn admit_changes(
+    cluster: Snapshot<'_>,
+    batch: &mut Batch,
+    wall: Wall,
+) -> Result<Vec<String>, StackRejection> {
     let view = cluster.view;
     let services = batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED));
     let stacks: BTreeSet<StackName> = services.filter_map(|(id, _)| Some(service_key(&id.key)?.stack)).collect();
-    for stack in stacks {
-        let Some((_, update)) = view.updates_of(&stack).find(|(_, update)| is_running(update)) else { continue };
-        let mut roots = update.rollback.iter().flat_map(|rollback| rollback.sources.keys());
-        if roots.all(|root| view.volumes().get(root).is_some_and(|home| view.is_up(home.node))) {
-            return Err(StackRejection::RollingBack { stack });
+    // A first wave does not overtake a rollback, so it would not end one.
+    let is_wave = batch.iter().any(|(id, value)| id.kind == Kind::STAGED && value.is_some());
+
+    let mut warnings = Vec::new();
+    for (stack, _, update) in view.updates().filter(|(stack, ..)| stacks.contains(*stack)) {
+        let Some(rollback) = &update.rollback else { continue };
+        if is_running(update) {
+            let mut homes = rollback.sources.keys().map(|root| view.volumes().get(root));
+            let are_homes_up = homes.all(|home| home.is_some_and(|home| view.is_up(home.node)));
+            let is_stuck = rollback.restored.is_empty()
+                && update.ordered.wall().plus(STOP_PATIENCE) <= wall
+                && has_replicas(view, stack);
+            if is_wave || (are_homes_up && !is_stuck) {
+                return Err(StackRejection::RollingBack { stack: stack.clone() });
+            }
+            batch.extend(cancel_restores(cluster, rollback));
+        }
+
+        if rollback.state == RollbackState::Done || is_overtaken(cluster, stack, update) {
+            continue;
+        }
+        for (root, since) in &rollback.restored {
+            if view.volumes().get(root).is_some_and(|home| home.since == *since) {
+                warnings
+                    .push(format!("an unfinished rollback has set {root} back to before update {}", rollback.target));
+            }
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// The next write of a running rollback. None while it waits, and on any node but the home of its first root.
@@ -298,10 +371,7 @@ pub(crate) fn advance(cluster: Snapshot<'_>, stack: &StackName, id: UpdateId, wa
         return None;
     }
 
-    let has_stopped = view.services_of(stack).all(|(key, _)| {
-        let mut claims = view.of_service(key);
-        view.stop_of(key).is_some() && !claims.any(|(node, _, alloc)| alloc.holds_resources() && view.is_up(node))
-    });
+    let has_stopped = view.services_of(stack).all(|(key, _)| view.stop_of(key).is_some()) && !has_replicas(view, stack);
     let result = if is_overtaken(cluster, stack, &update) {
         Err("the stack was changed meanwhile".to_string())
     } else if has_stopped && cluster.manifest(stack).services.values().any(|stamp| *stamp == update.ordered) {

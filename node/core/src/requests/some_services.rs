@@ -15,6 +15,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::autoscale::sizes;
 use crate::contract::{DeployOptions, Reply, ServiceRejection, StackRejection};
+use crate::data::updates;
 use crate::engine::Node;
 use crate::jobs::one_off::is_unnamed;
 use crate::network::cluster_ports;
@@ -144,6 +145,7 @@ impl Node {
         batch.push((RecordId::stack(stack), (!is_last).then(|| codec::encode(&manifest))));
         if is_last {
             batch.extend(self.forget_origin(stack));
+            batch.extend(updates::forget(&self.view, stack, 0));
         }
         Ok(stops::end_stops(self.snapshot(), batch))
     }

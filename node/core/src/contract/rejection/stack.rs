@@ -135,7 +135,7 @@ rejections! {
         "rollback-blocked" (Unavailable) {
             RollingBack { stack: StackName } =>
                 error("stack {stack} is being rolled back with its data")
-                remedy("wait for that, or end it with `dunlin volume move VOLUME --cancel`"),
+                remedy("try again in a minute, or end its restore with `dunlin volume move VOLUME --cancel`"),
             RollsBackWithOlder { node: String } =>
                 error("the older dunlin on {node} records no updates")
                 remedy("run `dunlin upgrade`, or roll back single services"),

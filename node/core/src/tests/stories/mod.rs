@@ -37,6 +37,7 @@ mod rebalancing;
 mod removal;
 mod replacing;
 mod restarts;
+mod rollbacks;
 mod rollouts;
 mod secrets;
 mod spare_images;

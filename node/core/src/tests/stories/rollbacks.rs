@@ -1,0 +1,154 @@
+//! Rollbacks of whole stacks. No shell carries out their restores.
+
+use dunlin_gossip::model::{
+    DriverKind, GroupId, MoveState, Point, PointId, PointKind, PointState, RollbackState, Service, StackUpdate,
+    UpdateId, Workload,
+};
+
+use super::backups::send;
+use super::copy_reports::{GROUP, mounting, volume};
+use super::*;
+use crate::contract::{StackRejection, StackRollback};
+use crate::requests::rollback::{choose_points, preview};
+use crate::view::View;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+fn db(version: u32) -> Service {
+    let mut service = mounting(&["data"], &[]);
+    if let Workload::Docker(container) = &mut service.spec.workload {
+        container.image = format!("db:{version}");
+    }
+    service
+}
+
+/// Deploys these versions of `db` in turn, on three hosts.
+fn deploy_versions(versions: &[u32]) -> Cluster {
+    let mut cluster = Cluster::prepared(3, |_, host| {
+        host.header.drivers.push(DriverKind::Docker);
+        host.header.can_notify = true;
+        host.header.can_forward_ports = true;
+    });
+    for version in versions {
+        written(&cluster.deploy(0, &[("db", db(*version))]));
+        cluster.run(Duration::from_secs(20));
+    }
+    cluster
+}
+
+fn view_of(cluster: &Cluster, n: usize) -> &View {
+    cluster.hosts[n].node.as_ref().expect("it runs").view()
+}
+
+fn last_update(cluster: &Cluster) -> (UpdateId, &StackUpdate) {
+    view_of(cluster, 0).updates_of(&stack()).next_back().expect("an update")
+}
+
+fn source(group: GroupId) -> PointId {
+    PointId { node: id(0), group, id: "point".to_string(), target: None }
+}
+
+fn with_data(update: UpdateId) -> StackRollback {
+    StackRollback { stack: stack(), update, sources: [(volume("data"), source(GROUP))].into() }
+}
+
+fn roll_back(cluster: &mut Cluster, rollback: StackRollback) {
+    written(&send(cluster, 0, Request::RollBack { rollback, ack: Ack::All, timeout: TIMEOUT }));
+    cluster.run(Duration::from_secs(5));
+}
+
+fn roll_back_with_data(cluster: &mut Cluster) {
+    let rollback = with_data(last_update(cluster).0);
+    roll_back(cluster, rollback);
+}
+
+#[test]
+fn removal_cancels_the_restore_of_a_home_that_is_down() {
+    let mut cluster = deploy_versions(&[1, 2]);
+    let (_, home) = cluster.placed("db")[0];
+    let other = (home + 1) % 3;
+    roll_back_with_data(&mut cluster);
+    cluster.kill(home);
+    cluster.until("the home is down", 120, |f| !view_of(f, other).is_up(id(home)));
+    let is_wanted = |f: &Cluster| view_of(f, other).moves().values().any(|order| order.state == MoveState::Wanted);
+    assert!(is_wanted(&cluster));
+
+    written(&send(&mut cluster, other, Request::Remove { stack: stack(), ack: Ack::Default, timeout: TIMEOUT }));
+    assert!(!is_wanted(&cluster));
+}
+
+#[test]
+fn deploy_ends_a_rollback_whose_replica_does_not_stop() {
+    let mut cluster = deploy_versions(&[1, 2]);
+    let (_, home) = cluster.placed("db")[0];
+    cluster.hosts[home].ignores_stops = true;
+    roll_back_with_data(&mut cluster);
+    assert!(refused(&cluster.deploy(0, &[("db", db(2))])).1.contains("being rolled back"));
+
+    cluster.run(Duration::from_secs(60));
+    written(&cluster.deploy(0, &[("db", db(2))]));
+    cluster.run(Duration::from_secs(5));
+    let rollback = last_update(&cluster).1.rollback.as_ref().expect("a rollback");
+    assert!(matches!(rollback.state, RollbackState::Failed(_)));
+}
+
+#[test]
+fn preview_names_an_earlier_update_only_if_it_was_undone_without_its_data() {
+    for (third, is_named) in [(1, true), (3, false)] {
+        let cluster = deploy_versions(&[1, 2, third, 4]);
+        let view = view_of(&cluster, 0);
+        let (first, _) = view.updates_of(&stack()).next().expect("an update");
+        let warnings = preview(view, &with_data(last_update(&cluster).0)).expect("a preview").warnings;
+        assert_eq!(warnings.iter().any(|text| text.contains(&format!("--to {first}"))), is_named);
+    }
+}
+
+#[test]
+fn open_update_that_has_started_has_no_point() {
+    let cluster = deploy_versions(&[1, 2]);
+    let (id, update) = last_update(&cluster);
+    let mut view = view_of(&cluster, 0).clone();
+    view.copies.updates.insert((stack(), id), StackUpdate { points: None, ..update.clone() }.into());
+    assert!(matches!(choose_points(&view, &stack(), id, Vec::new()), Err(StackRejection::NoPoint { .. })));
+}
+
+#[test]
+fn undo_of_a_failed_rollback_needs_points_only_for_replaced_data() {
+    let mut cluster = deploy_versions(&[1, 2]);
+    roll_back_with_data(&mut cluster);
+    let (id, update) = last_update(&cluster);
+    let mut update = update.clone();
+    let mut view = view_of(&cluster, 0).clone();
+    let rollback = update.rollback.as_mut().expect("a rollback");
+    let mut replaced = view.volumes()[&volume("data")].clone();
+    replaced.since = rollback.restored[&volume("data")];
+    view.set_home(&volume("films"), Some(replaced));
+    rollback.sources.insert(volume("films"), source(GroupId(2)));
+    rollback.state = RollbackState::Failed(String::new());
+    update.points = Some([(GROUP, PointState::Kept), (GroupId(2), PointState::Kept)].into());
+    view.copies.updates.insert((stack(), id), update.into());
+
+    assert!(matches!(choose_points(&view, &stack(), id, Vec::new()), Err(StackRejection::PointNotFound { .. })));
+    let volumes = [volume("films")].into();
+    let point = Point { volumes, precedes_update: Some(id), ..Point::new(cluster.wall(), PointKind::Last) };
+    let chosen = choose_points(&view, &stack(), id, vec![(source(GroupId(2)), point)]).expect("a point");
+    assert_eq!(chosen.into_keys().collect::<Vec<_>>(), [volume("films")]);
+}
+
+#[test]
+fn rollback_without_data_leaves_a_one_off_run_alone() {
+    let mut cluster = deploy_versions(&[1]);
+    written(&cluster.deploy(0, &[("db", db(2)), ("run-0123abcd", service(1))]));
+    cluster.run(Duration::from_secs(20));
+    let rollback = StackRollback { stack: stack(), update: last_update(&cluster).0, sources: BTreeMap::new() };
+    roll_back(&mut cluster, rollback);
+    assert_eq!(cluster.placed("run-0123abcd").len(), 1);
+}
+
+#[test]
+fn removal_of_the_last_service_forgets_the_updates() {
+    let mut cluster = deploy_versions(&[1, 2]);
+    assert_eq!(view_of(&cluster, 0).updates().count(), 1);
+    written(&send(&mut cluster, 0, Request::Drop { service: key("db"), ack: Ack::All, timeout: TIMEOUT }));
+    assert_eq!(view_of(&cluster, 0).updates().count(), 0);
+}
