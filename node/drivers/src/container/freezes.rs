@@ -39,6 +39,8 @@ const REMOVAL_LIMIT: Duration = Duration::from_mins(5);
 const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(3);
 /// After a long pause, a service has this long for the requests that have queued up. A guess.
 const CATCH_UP: Duration = Duration::from_secs(5);
+/// How many starts are remembered. A long pause fails if it overlaps more.
+const RECENT_STARTS: usize = 1_024;
 
 /// The socket to the freezer, once that runs.
 type Freezer = Option<UnixStream>;
@@ -55,6 +57,8 @@ pub(crate) struct Freezes {
     starting: Mutex<BTreeMap<Activity, BTreeSet<VolumeName>>>,
     /// The number of such activities that have ended.
     ended: AtomicU64,
+    /// The last starts, each by the number of activities that had ended before it.
+    recent_starts: Mutex<BTreeMap<u64, AllocId>>,
     /// The end of the last freeze that could exceed [`FREEZE_LIMIT`], or its latest end while it lasts.
     long_pause_end: Mutex<Option<Instant>>,
 }
@@ -72,7 +76,14 @@ pub(crate) struct Starting<'a>(&'a Freezes, Activity);
 
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
-        self.0.ended.fetch_add(1, Ordering::SeqCst);
+        let mut recent = self.0.recent_starts();
+        let number = self.0.ended.fetch_add(1, Ordering::SeqCst);
+        if let Activity::Start(alloc) = self.1 {
+            recent.insert(number, alloc);
+        }
+        if recent.len() > RECENT_STARTS {
+            recent.pop_first();
+        }
         self.0.starting().remove(&self.1);
     }
 }
@@ -105,6 +116,17 @@ impl Freezes {
         all.values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
     }
 
+    fn recent_starts(&self) -> MutexGuard<'_, BTreeMap<u64, AllocId>> {
+        self.recent_starts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The allocations that have started since `before` activities had ended. None if a volume was deleted since, or
+    /// a start is forgotten.
+    fn list_starts_since(&self, before: u64) -> Option<Vec<AllocId>> {
+        let recent = self.recent_starts();
+        (before..self.ended.load(Ordering::SeqCst)).map(|number| recent.get(&number).copied()).collect()
+    }
+
     fn long_pause_end(&self) -> MutexGuard<'_, Option<Instant>> {
         self.long_pause_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -130,6 +152,21 @@ impl Freezes {
 }
 
 impl Engine {
+    /// True if the engine confirms that none of these allocations can write to `names`. The data of a [`StartSpec`]
+    /// cannot tell that, because it lacks some mounts.
+    async fn are_unrelated(&self, allocs: &[AllocId], names: &BTreeSet<VolumeName>) -> bool {
+        let Ok(docker) = self.client() else { return false };
+        let Ok(ours) = self.list(None).await else { return false };
+        let options = ListContainersOptions { all: true, ..ListContainersOptions::default() };
+        let Ok(listed) = call(docker.list_containers(Some(options))).await else { return false };
+        allocs.iter().all(|alloc| {
+            let own = ours.iter().filter(|found| found.alloc == *alloc);
+            let own: Vec<_> =
+                own.filter_map(|found| listed.iter().find(|it| it.id.as_ref() == Some(&found.id))).collect();
+            !own.is_empty() && !own.iter().any(|container| names.iter().any(|name| can_write(container, name)))
+        })
+    }
+
     /// The control groups of those of this node's containers that are running or paused, and that `is_wanted`.
     async fn find_groups(
         &self,
@@ -291,16 +328,31 @@ impl Writers for Containers {
             *self.engine.freezes.long_pause_end() = Some(Instant::now());
         }
         self.turn = None;
-        // A container that has started since the list was made was not frozen.
         let freezes = &self.engine.freezes;
-        let is_listed = |(_, ended)| ended == freezes.ended.load(Ordering::SeqCst);
-        has_held && !freezes.is_starting(&self.names) && self.listed.is_some_and(is_listed)
+        if !has_held || freezes.is_starting(&self.names) {
+            return false;
+        }
+
+        // A container that has started since the list was made was not frozen. A short freeze is cheap to repeat.
+        let Some(started) = self.listed.and_then(|(_, before)| freezes.list_starts_since(before)) else { return false };
+        started.is_empty()
+            || self.limit > FREEZE_LIMIT && self.runtime.block_on(self.engine.are_unrelated(&started, &self.names))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn starts_are_listed_unless_a_volume_was_deleted_since() {
+        let freezes = Freezes::default();
+        drop(freezes.count_removal(VolumeName("data".to_owned())));
+        drop(Starting(&freezes, Activity::Start(AllocId(7))));
+        assert_eq!(freezes.list_starts_since(0), None);
+        assert_eq!(freezes.list_starts_since(1), Some(vec![AllocId(7)]));
+        assert_eq!(freezes.list_starts_since(2), Some(Vec::new()));
+    }
 
     #[test]
     fn only_checks_that_overlap_a_long_pause_are_excused() {
