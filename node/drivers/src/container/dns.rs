@@ -72,11 +72,13 @@ impl Engine {
     }
 
     /// Registers a running container's name servers with the DNS server, as soon as the engine reports its address.
+    /// The `previous` registration lasts until then.
     pub(crate) fn register_dns_client(
         self: &Arc<Self>,
         id: &str,
         options: &[ContainerOption],
         expected: Option<ExpectedClient>,
+        previous: Option<Registration>,
     ) -> Registration {
         let mut registration = Registration::new();
         if let Some(expected) = expected {
@@ -84,6 +86,7 @@ impl Engine {
             let id = id.to_owned();
             let servers = DnsSettings::of(options).servers.to_vec();
             registration.spawn(async move {
+                let _previous_entry = previous.unwrap_or_default().join_next().await;
                 let (address, pid) = engine.locate(&id).await?;
                 // A loopback address means a server in the container itself.
                 let reach = |server: IpAddr| SocketAddr::new(if server.is_loopback() { address } else { server }, PORT);

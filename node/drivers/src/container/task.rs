@@ -110,7 +110,7 @@ impl ContainerTask {
             tokio::spawn(async move { engine.restore_routes(&id).await });
         }
         let options = self.engine.load_options(self.alloc).await;
-        let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options));
+        let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options), None);
         let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
         let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns };
         if is_unguarded {
@@ -169,7 +169,8 @@ impl ContainerTask {
                 Wake::NameServerChanged => {
                     if let Some(Live { attempt, id, stack: Some(stack), options, _dns, .. }) = &mut self.live {
                         // The container may have a new address, by which the DNS server must know it.
-                        *_dns = self.engine.register_dns_client(id, options, self.engine.expect_dns_client(options));
+                        let expected = self.engine.expect_dns_client(options);
+                        *_dns = self.engine.register_dns_client(id, options, expected, Some(std::mem::take(_dns)));
                         self.engine.update_resolv_conf(self.alloc, *attempt, stack, options).await;
                     }
                 }
@@ -265,7 +266,7 @@ impl ContainerTask {
         let options = saved::needed_later(spec);
         let expected = self.engine.expect_dns_client(&options);
         let mut started = self.start_container(&id, spec, &mut lease, commands).await;
-        let _dns = self.engine.register_dns_client(&id, &options, expected);
+        let _dns = self.engine.register_dns_client(&id, &options, expected, None);
         if matches!(started, Ok(true)) {
             started = self.post_start(&id, spec, &mut lease, commands).await;
         }
