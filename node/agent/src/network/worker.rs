@@ -191,6 +191,10 @@ impl Worker {
             let wanted = tokio::select! {
                 changed = maps.changed() => {
                     if changed.is_err() {
+                        // The rules outlast the agent, so they must not miss the last map.
+                        if let Some(last) = waiting.take() {
+                            let _stops_either_way = tokio::task::spawn_blocking(move || self.follow(last)).await;
+                        }
                         return;
                     }
                     waiting = maps.borrow_and_update().clone();
