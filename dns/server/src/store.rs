@@ -39,6 +39,13 @@ impl SocketStore {
         self.entries().is_empty()
     }
 
+    /// True if the store has sockets, and their wildcard addresses differ from those in `listen`.
+    pub fn has_other_wildcards(&self, listen: &[SocketAddr]) -> bool {
+        let stored: Vec<SocketAddr> = self.entries().iter().map(|entry| entry.address).collect();
+        let mut wildcards = stored.iter().chain(listen).filter(|address| address.ip().is_unspecified());
+        !stored.is_empty() && wildcards.any(|address| stored.contains(address) != listen.contains(address))
+    }
+
     /// Duplicates all sockets, for another process.
     ///
     /// # Errors

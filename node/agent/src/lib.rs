@@ -38,6 +38,7 @@ pub mod upgrade;
 mod usage;
 mod watchdog;
 
+pub use dns::handover::close_all as close_dns_sockets;
 pub use error::AgentError;
 pub use shutdown::{ShutdownError, stop_processes};
 pub use start::run;

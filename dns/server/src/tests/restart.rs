@@ -62,3 +62,11 @@ async fn stored_socket_makes_room_for_a_wildcard() {
     store.make_room_for(SocketAddr::from((Ipv4Addr::UNSPECIFIED, config.listen[0].port())));
     assert!(store.is_empty());
 }
+
+#[tokio::test]
+async fn store_notices_a_new_wildcard() {
+    let (config, _client) = ask_between_servers().await;
+    let store = config.store.unwrap();
+    assert!(!store.has_other_wildcards(&config.listen));
+    assert!(store.has_other_wildcards(&[SocketAddr::from((Ipv4Addr::UNSPECIFIED, config.listen[0].port()))]));
+}

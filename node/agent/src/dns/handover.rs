@@ -71,10 +71,13 @@ pub(crate) fn keep_only_served() {
 }
 
 /// Closes the sockets of a server that has stopped, and waits until systemd has closed its copies.
-pub(crate) fn close_all() {
-    keep_only_served();
+pub fn close_all() {
+    if let Some(store) = STORE.get() {
+        store.close_unserved();
+    }
     // systemd handles messages in order, and closes the file that comes with this one.
     let _in_time = UnixStream::pair().and_then(|(mut ours, theirs)| {
+        notify("FDSTOREREMOVE=1\nFDNAME=dns", &[])?;
         notify("BARRIER=1", &[theirs.into()])?;
         ours.set_read_timeout(Some(super::HOLD))?;
         ours.read_to_end(&mut Vec::new())

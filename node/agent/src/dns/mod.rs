@@ -92,6 +92,10 @@ impl NameServer {
         if pool.is_some() || config.store.as_ref().is_some_and(|store| !store.is_empty()) {
             config.hold = HOLD;
         }
+        // systemd's copies of the old sockets would prevent a bind.
+        if config.store.as_ref().is_some_and(|store| store.has_other_wildcards(&config.listen)) {
+            handover::close_all();
+        }
         config.clients = Arc::clone(resolvers.clients());
         config.allow.extend(settings.dns_allow.iter().copied());
         // Allow the host's addresses but not their subnets: a public subnet contains other people's hosts.

@@ -74,6 +74,11 @@ pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
     if args.can_inherit_sockets {
         return Ok(ExitCode::SUCCESS);
     }
+    // Nobody would read the sockets that systemd keeps, and an old systemd ignores the unit's request to close them.
+    serve(args, data_dir).inspect_err(|_| dunlin_agent::close_dns_sockets())
+}
+
+fn serve(args: &Agent, data_dir: &Path) -> CommandResult {
     let settings = settings(args, data_dir)?;
     logging::start();
     dunlin_agent::run(settings).map_err(|error| match &error {
