@@ -418,7 +418,7 @@ impl Sender {
             open_files: &mut self.open_files,
             began: self.scanned_at,
             selected: None,
-            packer: Packer::default(),
+            packer: Packer::new(self.measured.1.is_some()),
         };
         (round, &mut self.sources)
     }

@@ -65,7 +65,7 @@ pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
             }
             read => read.unwrap_or_default(),
         };
-        for (start, end, identity, is_writable) in String::from_utf8_lossy(&maps).lines().filter_map(parse_shared) {
+        for (start, end, identity, is_writable) in maps.split(|byte| *byte == b'\n').filter_map(parse_shared) {
             if !is_writable {
                 found.mapped_read_only.insert(inode_of(identity));
                 continue;
@@ -91,11 +91,12 @@ fn is_direct(fdinfo: &str) -> bool {
 }
 
 /// The addresses and the file of a shared mapping in a line of `/proc/PID/maps`, and whether it is writable.
-fn parse_shared(line: &str) -> Option<(u64, u64, Identity, bool)> {
-    let (addresses, rest) = line.split_once(' ')?;
-    let [_, write, _, b's'] = rest.as_bytes().first_chunk()? else { return None };
+fn parse_shared(line: &[u8]) -> Option<(u64, u64, Identity, bool)> {
+    let mut fields = line.split(|byte| *byte == b' ').map_while(|field| str::from_utf8(field).ok());
+    let addresses = fields.next()?;
+    let [_, write, _, b's'] = fields.next()?.as_bytes() else { return None };
     let (start, end) = addresses.split_once('-')?;
-    let mut fields = rest.split(' ').skip(2);
+    let _offset = fields.next()?;
     let (major, minor) = fields.next()?.split_once(':')?;
     let parse_hex = |digits| u64::from_str_radix(digits, 16).ok();
     let device = rustix::fs::makedev(parse_hex(major)? as u32, parse_hex(minor)? as u32);
