@@ -24,7 +24,7 @@ const FILE: &str = "deletion.json";
 const MASS_FILES: u64 = 100;
 const MASS_BYTES: u64 = 1 << 30;
 /// A file counts as this many bytes more than it has.
-const FILE_WEIGHT: u64 = 4_096;
+pub(super) const FILE_WEIGHT: u64 = 4_096;
 /// A walk for the size of a root gives up after this many files.
 const MAX_MEASURED: u64 = 10_000;
 /// A deletion is over once the data has not shrunk for this long.
@@ -98,7 +98,7 @@ struct MassDeletion {
 }
 
 /// A run of cuts that shrink the data.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Run {
     before: Position,
     began: Instant,
@@ -134,6 +134,13 @@ impl Run {
         }
         self.cuts > 1 && (has_ceased || (has_regrown && !written.is_empty()))
     }
+}
+
+/// The removals and writes up to a gap.
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    run: Option<Run>,
+    written: BTreeMap<VolumeName, u64>,
 }
 
 /// The deletions in the cuts of one copy.
@@ -213,6 +220,23 @@ impl Deletions {
         if weight > 0 {
             *self.written.entry(root.clone()).or_default() += weight;
         }
+    }
+
+    /// Takes back writes of the coming cut, because it removes their files.
+    pub(super) fn undo_write(&mut self, root: &VolumeName, weight: u64) {
+        if let Some(written) = self.written.remove(root).filter(|written| *written > weight) {
+            self.written.insert(root.clone(), written - weight);
+        }
+    }
+
+    pub(super) fn copy_counts(&self) -> Counts {
+        Counts { run: self.run.clone(), written: self.written.clone() }
+    }
+
+    /// Forgets the changes after a gap. The journal may have been applied since, so the run keeps its position.
+    pub(super) fn rewind(&mut self, counts: Counts) {
+        self.run = counts.run.zip(self.run.take()).map(|(at_gap, now)| Run { before: now.before, ..at_gap });
+        self.written = counts.written;
     }
 
     /// Judges a cut before it is committed.

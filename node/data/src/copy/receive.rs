@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
+use super::deletions::Counts;
 use super::journal::{JournalWriter, Record};
 use super::rehearsal::Rehearsal;
 use super::tally::Tally;
@@ -59,6 +60,7 @@ pub(super) struct Receiver<'a> {
     is_whole: Vec<bool>,
     rehearsals: Vec<Rehearsal>,
     tallies: Vec<Tally>,
+    counts_at_gap: Counts,
     /// True if the sender is of a version that has tails.
     knows_tails: bool,
     unapplied: Unapplied,
@@ -96,6 +98,7 @@ impl<'a> Receiver<'a> {
             is_whole: roots.iter().map(|root| members().any(|it| it.root.staging == root.staging)).collect(),
             rehearsals: roots.iter().map(|_| Rehearsal::default()).collect(),
             tallies: roots.iter().map(|_| Tally::default()).collect(),
+            counts_at_gap: Counts::default(),
             knows_tails: false,
             unapplied: Unapplied::default(),
             selected: 0,
@@ -137,7 +140,10 @@ impl<'a> Receiver<'a> {
                     self.commit(commit)?;
                     self.keep_saving(scope)?;
                 }
-                Command::Gap if self.number.is_some() => self.journal.mark_gap()?,
+                Command::Gap if self.number.is_some() => {
+                    self.journal.mark_gap()?;
+                    self.counts_at_gap = lock(&self.copy.deletions).copy_counts();
+                }
                 Command::TailObstacle(obstacle) => {
                     self.knows_tails = true;
                     *lock(&self.copy.tail_obstacle) = obstacle;
@@ -233,6 +239,7 @@ impl<'a> Receiver<'a> {
         if !self.journal.rewind_to_gap()? {
             return Ok(());
         }
+        lock(&self.copy.deletions).rewind(std::mem::take(&mut self.counts_at_gap));
         self.prepare_commit()?;
         self.copy.record_tail(last.number)?;
         // The lag counts cuts alone. But a point that has the time of the last cut must not pass for this state.

@@ -2,13 +2,13 @@
 //!
 //! A tail repeats blocks, and carries files that live for a moment. Neither may look like growth or like a deletion.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::hash::hash64;
 
-use super::deletions::Amount;
+use super::deletions::{Amount, FILE_WEIGHT};
 use super::{CopiedRoot, GroupCopy, lock};
 use crate::error::CopyError;
 use crate::staging::Staging;
@@ -21,11 +21,11 @@ const MAX_WRITTEN: usize = 100_000;
 /// The changes to one root.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Digests of the entries and blocks that the coming cut has written, and of the entries that it has removed.
-    written: HashSet<u64>,
+    /// The weights of the entries and blocks that the coming cut has written. A block has an offset.
+    written: BTreeMap<(PathBuf, Option<u64>), u64>,
+    /// Digests of the entries that the coming cut has removed.
     removed: HashSet<u64>,
-    /// The digest of the open entry.
-    open: u64,
+    open: PathBuf,
     /// The old and new paths of the folders whose renames may still wait in the journal.
     renames: Vec<(PathBuf, PathBuf)>,
 }
@@ -43,10 +43,16 @@ impl Tally {
         copy: &GroupCopy,
     ) -> Result<(), CopyError> {
         match change {
-            Command::Remove(path) if self.removed.insert(digest(path)) => {
+            Command::Remove(path) => {
+                let was_written = self.written.contains_key(&(PathBuf::from(path.clone()), None));
+                lock(&copy.deletions).undo_write(&root.name, self.forget_writes(path.as_ref()));
+                if !self.removed.insert(digest(path)) {
+                    return Ok(());
+                }
+
                 let found = staging.find(&self.undo_renames(path.as_ref()))?.or(staging.find(path.as_ref())?);
                 let amount = found.map(|entry| Amount::measure(&entry, &root.staging, |_| false)).transpose()?;
-                if amount.is_some() || !self.written.contains(&digest(path)) {
+                if amount.is_some() || !was_written {
                     lock(&copy.deletions).on_removal(&root.name, amount, &lock(&copy.ledger));
                 }
             }
@@ -56,14 +62,15 @@ impl Tally {
                 lock(&copy.deletions).on_write(&root.name, 1, 0);
             }
             Command::Open(path, _) | Command::HardLink { path, .. } => {
-                self.open = digest(path);
+                self.open = path.clone().into();
                 // A removal changes the time of its folder.
-                if self.record_write(self.open) && !matches!(change, Command::Open(_, Kind::Folder)) {
-                    lock(&copy.deletions).on_write(&root.name, 1, 0);
+                let files = u64::from(!matches!(change, Command::Open(_, Kind::Folder)));
+                if self.record_write(None, files * FILE_WEIGHT) {
+                    lock(&copy.deletions).on_write(&root.name, files, 0);
                 }
             }
             Command::Write { offset, .. } | Command::WritePacked { offset, .. }
-                if self.record_write(mix(self.open, *offset)) =>
+                if self.record_write(Some(*offset), change.count_written()) =>
             {
                 lock(&copy.deletions).on_write(&root.name, 0, change.count_written());
             }
@@ -72,12 +79,21 @@ impl Tally {
         Ok(())
     }
 
-    /// Returns false if the coming cut has written that already.
-    fn record_write(&mut self, digest: u64) -> bool {
+    /// Returns false if the coming cut has written that part of the open entry already.
+    fn record_write(&mut self, offset: Option<u64>, weight: u64) -> bool {
         if self.written.len() == MAX_WRITTEN {
             self.written.clear();
         }
-        self.written.insert(digest)
+        let before = self.written.len();
+        self.written.entry((self.open.clone(), offset)).or_insert(weight);
+        self.written.len() > before
+    }
+
+    /// Forgets the writes at and below a path, and returns their weight.
+    fn forget_writes(&mut self, path: &Path) -> u64 {
+        let later = self.written.range((path.to_owned(), None::<u64>)..).map(|(key, _)| key);
+        let below: Vec<_> = later.take_while(|key| key.0.starts_with(path)).cloned().collect();
+        below.iter().filter_map(|key| self.written.remove(key)).sum()
     }
 
     fn undo_renames(&self, path: &Path) -> PathBuf {

@@ -51,6 +51,19 @@ fn deletion_over_many_cuts_leaves_one_point_with_all_files() {
 }
 
 #[test]
+fn temporary_files_do_not_hide_a_slow_deletion() {
+    let (mut hosts, mut sender, whole) = start(300);
+    for step in 0..4 {
+        write_blocks(&hosts.path("original/upload"), 50);
+        sender.send_changes().unwrap();
+        fs::remove_file(hosts.path("original/upload")).unwrap();
+        delete_files(&hosts, 30 * step..30 * (step + 1));
+        make_cut(&mut sender);
+    }
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+}
+
+#[test]
 fn deletion_of_the_only_file_leaves_a_point() {
     let (mut hosts, mut sender, whole) = start(1);
     delete_files(&hosts, 0..1);

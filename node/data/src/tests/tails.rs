@@ -170,6 +170,22 @@ fn idle_copy_is_exactly_its_last_cut() {
     });
 }
 
+#[test]
+fn removal_after_the_last_gap_is_no_mass_deletion() {
+    with_tail("removal_after_the_last_gap_is_no_mass_deletion", |hosts, mut sender| {
+        fs::write(hosts.path("original/row"), "").unwrap();
+        make_gap(&mut sender)?;
+        fs::remove_file(hosts.path("original/table")).unwrap();
+        sender.send_changes().unwrap();
+
+        drop(sender);
+        hosts.restart();
+        assert!(hosts.describe_copy().contains_key(Path::new("table")));
+        assert_eq!(hosts.group_copy.points().unwrap().len(), 0);
+        Some(())
+    });
+}
+
 fn fill_folder(hosts: &Hosts) -> File {
     fs::create_dir_all(hosts.path("original/m/inner")).unwrap();
     let file = write_blocks(&hosts.path("original/m/inner/file"), 100);
