@@ -229,7 +229,8 @@ impl Source {
 
         remove_below(&mut self.followed, from);
         remove_below(&mut self.clones, from);
-        remove_below(&mut self.suspects, from);
+        self.suspects.retain(|path, block| block.is_some() || !path.starts_with(from));
+        rename_below(&mut self.suspects, from, to);
         rename_below(&mut self.unsent_folders, from, to);
         rename_below(&mut self.unsent_links, from, to);
         rename_below(&mut self.linked, from, to);

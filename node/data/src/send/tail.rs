@@ -130,12 +130,18 @@ impl Tail {
             }
         }
 
+        // Fanotify misses a write through a name outside the roots.
+        let written = std::mem::take(&mut self.written);
+        for source in sources {
+            for (path, inode) in source.index.find(&written) {
+                source.add_hint(path, Hint::Touched);
+                self.written.insert(inode);
+            }
+        }
         if is_frozen {
             self.earlier_unseen.clear();
             self.written.clear();
         }
-        let own = sources.iter_mut().flat_map(|source| source.index.find(&self.written));
-        self.written = own.map(|(_, inode)| inode).collect();
     }
 }
 
@@ -307,6 +313,7 @@ impl Sender {
         }
         tail.is_running &= !tail.has_lost_events && events.as_ref().is_some_and(|events| !events.has_overflowed);
         if let Some(events) = &mut events {
+            // An event can come before the new stamp, so `Hint::Touched` would skip the file.
             events.files.extend(std::mem::take(&mut tail.written).into_iter().map(|inode| (inode, Hint::Written)));
         }
         distribute(events, &mut self.sources);

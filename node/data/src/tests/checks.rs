@@ -68,17 +68,18 @@ fn check_finds_damage_of_the_copy_and_the_next_stream_repairs_it() {
 /// Copies a file that a process outside the writers has mapped, and then writes to it without an event or a new stamp.
 fn write_unseen() -> (Hosts, Sender, impl Sized) {
     let mut hosts = Hosts::new();
-    let mut mapped = write_events::ways::MappedFile::new(&write_blocks(&hosts.path("original/table"), 3));
+    fs::create_dir(hosts.path("original/folder")).unwrap();
+    let mut mapped = write_events::ways::MappedFile::new(&write_blocks(&hosts.path("original/folder/table"), 3));
     let mut sender = hosts.connect();
     // A sync of the disk makes the page clean, and the next write then changes the stamp.
     loop {
         mapped.write(BLOCK, &[1]);
         let_stamps_settle();
-        File::options().write(true).open(hosts.path("original/table")).unwrap();
+        File::options().write(true).open(hosts.path("original/folder/table")).unwrap();
         make_cut(&mut sender);
-        let modified = fs::metadata(hosts.path("original/table")).unwrap().modified().unwrap();
+        let modified = fs::metadata(hosts.path("original/folder/table")).unwrap().modified().unwrap();
         mapped.write(BLOCK, &[2]);
-        if fs::metadata(hosts.path("original/table")).unwrap().modified().unwrap() == modified {
+        if fs::metadata(hosts.path("original/folder/table")).unwrap().modified().unwrap() == modified {
             return (hosts, sender, mapped);
         }
     }
@@ -106,6 +107,18 @@ fn last_cut_has_a_write_that_only_a_check_has_seen() {
     find_suspects(&mut sender);
     sender.finish().unwrap();
     hosts.assert_same();
+}
+
+#[test]
+fn finding_of_a_check_survives_the_rename_of_its_folder() {
+    let (hosts, mut sender, _mapped) = write_unseen();
+    find_suspects(&mut sender);
+    fs::rename(hosts.path("original/folder"), hosts.path("original/renamed")).unwrap();
+    match try_cut(&mut sender) {
+        // Without fanotify or reliable stamps, the sender reads the file again.
+        Ok(_) => hosts.assert_same(),
+        Err(error) => assert!(matches!(error, CopyError::MissedWrite(_)), "{error:?}"),
+    }
 }
 
 #[test]

@@ -186,6 +186,18 @@ fn removal_after_the_last_gap_is_no_mass_deletion() {
     });
 }
 
+#[test]
+fn cut_has_a_write_through_a_name_outside_the_root() {
+    with_tail("cut_has_a_write_through_a_name_outside_the_root", |hosts, mut sender| {
+        fs::hard_link(hosts.path("original/table"), hosts.path("outside")).unwrap();
+        make_cut(&mut sender);
+        fs::write(hosts.path("outside"), "row").unwrap();
+        make_cut(&mut sender);
+        // The kernel may have lost the event.
+        (hosts.describe_copy() == describe(&hosts.path("original"))).then_some(())
+    });
+}
+
 fn fill_folder(hosts: &Hosts) -> File {
     fs::create_dir_all(hosts.path("original/m/inner")).unwrap();
     let file = write_blocks(&hosts.path("original/m/inner/file"), 100);
