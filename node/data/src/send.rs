@@ -53,7 +53,7 @@ const QUIET: Duration = Duration::from_secs(6);
 /// Files of this size are followed by write events while they are busy.
 const LARGE: u64 = 4 << 20;
 /// A renamed folder with fewer entries and blocks is sent again, because a rename costs the receiver two syncs.
-const MIN_RENAMED: u64 = 100;
+const MIN_RENAMED: u64 = 4_000;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
 const MAX_BACKLOG: u64 = 2 << 30;
 /// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.

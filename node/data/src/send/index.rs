@@ -125,27 +125,31 @@ struct InodeFilter {
 
 impl InodeFilter {
     fn with_room_for(count: usize) -> Self {
-        Self { words: vec![0; (count / 4).max(256).next_power_of_two()], set_bits: 0 }
+        Self { words: vec![0; (count / 2).max(256).next_power_of_two()], set_bits: 0 }
     }
 
+    /// The word of an inode, and up to four bits in it.
     const fn locate(&self, inode: Inode) -> (usize, u64) {
-        ((inode as usize / 64) & (self.words.len() - 1), 1 << (inode % 64))
+        let bits = (inode as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 46;
+        let mask =
+            (1_u64 << (inode % 64)) | (1_u64 << (bits % 64)) | (1_u64 << ((bits >> 6) % 64)) | (1_u64 << (bits >> 12));
+        ((inode as usize / 64) & (self.words.len() - 1), mask)
     }
 
     fn insert(&mut self, inode: Inode) {
         let (word, mask) = self.locate(inode);
-        self.set_bits += usize::from(self.words[word] & mask == 0);
+        self.set_bits += (mask & !self.words[word]).count_ones() as usize;
         self.words[word] |= mask;
     }
 
     fn may_contain(&self, inode: Inode) -> bool {
         let (word, mask) = self.locate(inode);
-        self.words[word] & mask != 0
+        self.words[word] & mask == mask
     }
 
-    /// True if it errs for more than one inode in 8.
+    /// True if it errs for about one inode in 100.
     const fn is_full(&self) -> bool {
-        self.set_bits > 8 * self.words.len()
+        self.set_bits > 16 * self.words.len()
     }
 }
 
@@ -286,7 +290,7 @@ impl Index {
         if inodes.is_empty() {
             return Vec::new();
         }
-        // This runs in a freeze. Most entries fail the test of one bit.
+        // This runs in a freeze. Most entries fail the test of one word.
         let mut filter = InodeFilter::with_room_for(inodes.len());
         inodes.iter().for_each(|inode| filter.insert(*inode));
         let is_wanted = |copied: &Copied| filter.may_contain(copied.inode) && inodes.contains(&copied.inode);
@@ -320,5 +324,22 @@ impl Index {
         for copied in self.folders.values_mut().flat_map(Entries::values_mut).chain(&mut self.root) {
             copied.is_settled &= !copied.rests_on_events;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filter_passes_its_own_inodes_and_few_others() {
+        let mut filter = InodeFilter::with_room_for(100_000);
+        for number in 0..100_000 {
+            filter.insert(inode_of((1, number)));
+        }
+        let passes = |number: &u64| filter.may_contain(inode_of((1, *number)));
+        assert!(!filter.is_full());
+        assert_eq!((0..100_000).filter(passes).count(), 100_000);
+        assert!((100_000..200_000).filter(passes).count() < 300);
     }
 }
