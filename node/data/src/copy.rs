@@ -39,8 +39,6 @@ use crate::wire::{Channel, Command, Reply};
 
 const STATE: &str = "state.json";
 const JOURNAL: &str = "journal";
-/// Holds the number of the last cut that has got a tail. The journal's format has no room for that.
-const TAIL: &str = "tail";
 
 /// The right to read or change the files of the last cut.
 #[derive(Debug)]
@@ -119,18 +117,6 @@ impl GroupCopy {
     #[must_use]
     pub fn cut(&self) -> Option<Cut> {
         lock(&self.ledger).cut.clone()
-    }
-
-    /// The number of the last cut, unless the copy may have a tail. A tail can end in the middle of a rewrite that the
-    /// home's power cut undoes, so old data that equals that cut may be the only intact data.
-    #[must_use]
-    pub fn find_exact_number(&self) -> Option<u64> {
-        let number = self.cut()?.number;
-        let is_exact = match fs::read_to_string(self.folder.join(TAIL)) {
-            Ok(text) => text.parse::<u64>().is_ok_and(|with_tail| with_tail != number),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        is_exact.then_some(number)
     }
 
     /// Why the last stream has sent no writes between its cuts, if its group should get them.
@@ -418,13 +404,7 @@ impl GroupCopy {
         let epoch = lock(&self.ledger).epoch + 1;
         self.replace_ledger(Ledger { stagings, epoch, ..Ledger::default() })?;
         lock(&self.deletions).forget()?;
-        ignore_missing(fs::remove_file(self.folder.join(TAIL))).at(&self.folder)?;
         ignore_missing(fs::remove_file(self.folder.join(JOURNAL))).at(&self.folder)
-    }
-
-    fn record_tail(&self, number: u64) -> Result<(), CopyError> {
-        let path = self.folder.join(TAIL);
-        AtomicFile::new(&path).private().write(number.to_string().as_bytes(), Durability::New).at(&path)
     }
 
     fn replace_ledger(&self, ledger: Ledger) -> Result<(), CopyError> {

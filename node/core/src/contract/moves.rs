@@ -101,7 +101,7 @@ pub struct MoveReport {
 pub enum MoveOutcome {
     /// Further copying would not shorten the stop.
     CaughtUp,
-    /// The target has a complete copy on its disk. It is the cut with this number, or else a point or a tail.
+    /// The target has a complete copy on its disk. It is the cut with this number, or else a point.
     Sealed(Option<u64>),
     /// The copies are in their places, or deleted. Other data that was in the way now has these paths.
     Done(Vec<String>),

@@ -241,7 +241,6 @@ impl<'a> Receiver<'a> {
         }
         lock(&self.copy.deletions).rewind(std::mem::take(&mut self.counts_at_gap));
         self.prepare_commit()?;
-        self.copy.record_tail(last.number)?;
         // The lag counts cuts alone. But a point that has the time of the last cut must not pass for this state.
         let at = last.at.plus(Duration::from_millis(1));
         tracing::info!(folder = ?self.copy.folder, cut = last.number, "keeps the writes since the last cut");

@@ -143,34 +143,6 @@ fn renamed_folder_that_a_tail_deletes_gets_a_point() {
 }
 
 #[test]
-fn copy_with_a_tail_passes_for_no_cut_until_the_next_one() {
-    with_tail("copy_with_a_tail_passes_for_no_cut_until_the_next_one", |hosts, mut sender| {
-        File::create(hosts.path("original/table")).unwrap();
-        make_gap(&mut sender)?;
-        drop(sender);
-        hosts.restart();
-        let number = hosts.group_copy.seal().unwrap().number;
-        assert_eq!(hosts.group_copy.find_exact_number(), None);
-
-        make_cut(&mut hosts.connect());
-        assert_eq!(hosts.group_copy.find_exact_number(), Some(number + 1));
-        Some(())
-    });
-}
-
-#[test]
-fn idle_copy_is_exactly_its_last_cut() {
-    with_tail("idle_copy_is_exactly_its_last_cut", |hosts, mut sender| {
-        make_gap(&mut sender)?;
-        drop(sender);
-        hosts.restart();
-        let number = hosts.group_copy.seal().unwrap().number;
-        assert_eq!(hosts.group_copy.find_exact_number(), Some(number));
-        Some(())
-    });
-}
-
-#[test]
 fn removal_after_the_last_gap_is_no_mass_deletion() {
     with_tail("removal_after_the_last_gap_is_no_mass_deletion", |hosts, mut sender| {
         fs::write(hosts.path("original/row"), "").unwrap();

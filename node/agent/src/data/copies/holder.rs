@@ -24,7 +24,7 @@ pub(super) struct Reached {
     pub(super) renamed: Vec<RenamedData>,
     /// True if an order has got a copy of its own.
     pub(super) is_rebuilt: bool,
-    /// The number of the cut that has been settled. None if it has a tail.
+    /// The number of the cut that has been settled.
     pub(super) settled: Option<u64>,
 }
 
@@ -145,9 +145,7 @@ impl Work<'_> {
             Operation::DeletePoints(ids, _) => self.run(move |copy| copy.remove_points_if_idle(&ids)).await?,
             Operation::SaveAges(ages) => self.run(move |copy| copy.save_ages(&ages)).await?,
             Operation::Rebuild(order, point) => self.rebuild(order, point).await?,
-            Operation::Settle => {
-                self.reached.settled = self.run(|copy| copy.seal().map(|_| copy.find_exact_number())).await?;
-            }
+            Operation::Settle => self.reached.settled = Some(self.run(GroupCopy::seal).await?.number),
             Operation::InheritMarks => {
                 for member in self.slot.copy.cut().into_iter().flat_map(|cut| cut.members) {
                     let Some(place) = drivers.find_place(&member.root.name).await? else { continue };
