@@ -41,7 +41,10 @@ impl World {
         self.stop_agent(no);
         let host = &mut self.hosts[no as usize];
         let processes = std::mem::take(&mut host.processes.all);
-        for (alloc, Process { replica, behaviour, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
+        for (alloc, Process { replica, behaviour, is_paused, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
+            if !is_paused {
+                self.write_data(no, &replica.service, behaviour.version);
+            }
             self.process_lost(no, &replica, alloc, behaviour, "its host dies");
             self.truth.self_exited.remove(&replica);
             // A replica of a global service cannot move to another host.
@@ -118,7 +121,12 @@ impl World {
             DiskState::Lost => {
                 host.power += 1;
                 let processes = std::mem::take(&mut host.processes.all);
-                for (alloc, Process { replica, behaviour, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
+                for (alloc, Process { replica, behaviour, is_paused, .. }) in
+                    processes.into_iter().filter(|(_, p)| p.runs())
+                {
+                    if !is_paused {
+                        self.write_data(no, &replica.service, behaviour.version);
+                    }
                     self.process_lost(no, &replica, alloc, behaviour, "its host is reinstalled");
                     self.truth.self_exited.remove(&replica);
                 }

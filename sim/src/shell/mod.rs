@@ -402,6 +402,10 @@ impl World {
             ProcessStep::FailsToStart => self.truth.note(self.now, &replica, "a start fails"),
             ProcessStep::End(_) if ran => {
                 let was_stopped = process.is_stopping();
+                // A process writes until its end, unless it is frozen.
+                if !process.is_paused {
+                    self.write_data(no, &replica.service, behaviour.version);
+                }
                 let run = self.truth.run(&replica, alloc);
                 if was_stopped {
                     let why = node_view::why_stopped(&self.hosts[no as usize], alloc);
@@ -452,8 +456,6 @@ impl World {
     /// Records that a running process has exited, and which hosts still have it in their DNS answers.
     pub(crate) fn process_ended(&mut self, no: HostNo, replica: &ReplicaKey, alloc: AllocId, why: &str) {
         p6_at_most_one::check_end(self, replica);
-        let run = self.truth.runs.get(replica).into_iter().flatten().find(|run| run.alloc == alloc);
-        self.write_data(no, &replica.service, run.map_or(0, |run| run.version));
         self.truth.ended(self.now, replica, alloc, why);
         self.withdrawals.ends(self.now, replica, no);
         let place = (replica.slot, self.hosts[no as usize].id);
