@@ -14,7 +14,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::{MAX_BATCH, MAX_SPEC};
 use dunlin_gossip::model::{
     AllocId, CopyState, DataGroup, FormerService, GroupId, MAX_UPDATES, Phase, PointState, Service, ServiceKey,
-    ServiceName, ServiceSpec, StackName, StackUpdate, UpdateId, Workload,
+    ServiceName, ServiceSpec, StackName, StackUpdate, UpdateId, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
@@ -33,6 +33,8 @@ use crate::view::{View, service_key};
 pub const CUT_PATIENCE: Duration = Duration::from_secs(10);
 /// How long it first waits for other old replicas that are stopping: the default grace period, and some more.
 const STOP_PATIENCE: Duration = Duration::from_secs(15);
+/// How long a service that is down for its update waits for the stops of others to begin. They may be pulling images.
+const PULL_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause between two looks while a replica waits.
 const TICK: Duration = Duration::from_millis(100);
 /// The pause after an attempt at a point has failed.
@@ -193,6 +195,16 @@ fn has_stopping_replica(view: &View, stack: &StackName) -> bool {
     claims.any(|(node, _, alloc)| alloc.phase == Phase::Stopping && view.is_up(node))
 }
 
+/// True if a service has only old replicas, of which one stops as soon as its node has the new image.
+fn has_due_stop(view: &View, stack: &StackName) -> bool {
+    view.services_of(stack).any(|(key, current)| {
+        view.of_service(key).any(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(node))
+            && view.of_service(key).all(|(.., alloc)| alloc.revision != current.revision)
+            && view.update_policy(key).order == UpdateOrder::StopFirst
+            && view.unmet_dependency(key).is_none()
+    })
+}
+
 /// True if a replica of an update has started. A node may get the services before the record of their update.
 pub(crate) fn has_started(view: &View, stack: &StackName, id: UpdateId, update: &StackUpdate) -> bool {
     view.services_of(stack).any(|(key, current)| {
@@ -215,6 +227,8 @@ fn ask_for_points(view: &View, stack: &StackName, id: UpdateId, update: &StackUp
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     since: Instant,
+    /// How long it waits for stops that have not begun.
+    patience: Duration,
     /// When it first saw that the points were asked for.
     asked_at: Option<Instant>,
 }
@@ -268,10 +282,12 @@ impl UpdateGate {
 
     /// True if an allocation that could start has to wait for points. It then asks for them.
     pub(crate) fn holds(&mut self, view: &View, id: AllocId, own: &OwnAllocation, now: Instant) -> bool {
-        if find_awaited(view, own).is_none() {
-            return false;
-        }
-        self.held.entry(id).or_insert(Wait { since: now, asked_at: None });
+        let Some(awaited) = find_awaited(view, own) else { return false };
+        let key = &own.record.replica.service;
+        let has_run =
+            view.updates_of(&key.stack).any(|(it, update)| it == awaited && update.before.contains_key(&key.service));
+        let patience = if has_run && own.job().is_none() { PULL_PATIENCE } else { STOP_PATIENCE };
+        self.held.entry(id).or_insert(Wait { since: now, patience, asked_at: None });
         self.wake(now);
         true
     }
@@ -343,6 +359,7 @@ impl UpdateGate {
         let is_overdue = update.is_open() && wait.asked_at.is_some_and(|at| at + CUT_PATIENCE <= now);
         match &mut update.points {
             None if now < wait.since + STOP_PATIENCE && has_stopping_replica(view, stack) => return None,
+            None if now < wait.since + wait.patience && has_due_stop(view, stack) => return None,
             None => update.points = Some(ask_for_points(view, stack, id, update)),
             Some(points) if is_overdue => {
                 for state in points.values_mut().filter(|state| **state == PointState::Awaited) {
