@@ -94,7 +94,7 @@ fn busy_postgres_gets_its_dropped_column_back_with_the_last_write() {
     site.hosts.iter().for_each(import_versions);
     let host = &site.hosts[0];
     let compose = SHOP.replace("HOME", &host.name);
-    let query = |sql: &str| inside(host, "shop/db", &format!("psql -Atc \"{sql}\""));
+    let query = |sql: &str| inside(host, "shop/db", &format!("/usr/lib/postgresql/*/bin/psql -Atc \"{sql}\""));
     host.deploy("shop", &compose.replace("VERSION", "1"));
 
     // An added service is ready to start before the old application has stopped.

@@ -40,7 +40,7 @@ impl Agent {
         if self.node.has_armed_data() && is_shutdown {
             tracing::warn!("some data has not moved: its standby takes over");
         } else if self.node.has_armed_data() {
-            tracing::warn!("failover is still armed: its containers are killed unless an agent returns within 9 s");
+            tracing::warn!("failover is still armed: its containers pause unless an agent returns within 9 s");
         }
         end
     }
