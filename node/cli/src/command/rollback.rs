@@ -22,8 +22,6 @@ use crate::render::{self, progress};
 
 /// The pause between two looks at a rollback with data.
 const POLL: Duration = Duration::from_millis(250);
-/// How long the agent may be away meanwhile.
-const AGENT_PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
     let Some(stack) = find_stack(client, args)? else { return roll_back_service(client, args) };
@@ -44,7 +42,7 @@ pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
         written = order(client, stack, args)?;
     }
     if args.with_data {
-        let done = await_data(&client.at_least(Some(written.hlc)), stack)?;
+        let done = await_data(&client.at_least(Some(written.hlc)), stack, write::timeout(&args.durability))?;
         eprintln!("the data is back; undo this with: dunlin rollback {stack} --with-data --to {}", cell(&done.id));
         // The write has only stopped the services, at their later revisions.
         written.revisions.clear();
@@ -140,16 +138,15 @@ fn describe(stack: &str, preview: &RollbackPreview) -> Vec<String> {
 }
 
 /// Waits for the end of a stack's last rollback. The cluster goes on without this command.
-fn await_data(client: &Client, stack: &str) -> Result<UpdateRow, Failure> {
+fn await_data(client: &Client, stack: &str, timeout: Duration) -> Result<UpdateRow, Failure> {
+    let began = Instant::now();
     let watch = || {
-        let mut answered = Instant::now();
         loop {
             std::thread::sleep(POLL);
             let updates = match client.get(ListUpdates { stack: stack.to_owned() }) {
-                Err(_) if answered.elapsed() < AGENT_PATIENCE => continue,
+                Err(_) if began.elapsed() < timeout => continue,
                 result => result?,
             };
-            answered = Instant::now();
             let last = updates.into_iter().rfind(|update| update.rollback.is_some());
             let last = last.ok_or_else(|| Failure::failed(format!("stack {stack} was removed")))?;
             if let Some(why) = &last.error {
@@ -158,6 +155,10 @@ fn await_data(client: &Client, stack: &str) -> Result<UpdateRow, Failure> {
             }
             if last.rollback.as_deref() == Some("done") {
                 return Ok(last);
+            }
+            if began.elapsed() >= timeout {
+                let remedy = "see `dunlin volume ls`; if the data's host stays down, run `dunlin volume promote NAME`";
+                return Err(Failure::new(Kind::TimedOut, format!("{stack} is still being rolled back"), remedy));
             }
         }
     };

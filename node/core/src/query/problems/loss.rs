@@ -9,7 +9,7 @@ use core::{fmt, iter};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ServiceKey, StackName};
+use dunlin_gossip::model::{RollbackState, ServiceKey, StackName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +83,13 @@ pub(super) fn summarize(node: &Node, lost: NodeId) -> NodeLoss {
         };
         let worst = stacks.entry(&key.stack).or_insert(recovery);
         *worst = recovery.min(*worst);
+    }
+    // A rollback keeps its stack stopped until the data is back.
+    for (stack, _, update) in view.updates() {
+        let rollback = update.rollback.as_ref().filter(|it| it.state == RollbackState::Running);
+        if rollback.is_some_and(|it| view.volumes_on(lost).any(|(volume, _)| it.sources.contains_key(volume))) {
+            stacks.insert(stack, Recovery::Down);
+        }
     }
 
     let mut loss = NodeLoss { blocks_failover: blocks_failover(node, lost), ..NodeLoss::default() };

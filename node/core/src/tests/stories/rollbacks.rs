@@ -72,6 +72,8 @@ fn removal_cancels_the_restore_of_a_home_that_is_down() {
     cluster.until("the home is down", 120, |f| !view_of(f, other).is_up(id(home)));
     let is_wanted = |f: &Cluster| view_of(f, other).moves().values().any(|order| order.state == MoveState::Wanted);
     assert!(is_wanted(&cluster));
+    let rows = crate::query::problems(cluster.hosts[other].node.as_ref().expect("it runs"), cluster.wall());
+    assert_eq!(rows.iter().find_map(|row| row.loss.as_ref()).expect("a loss").down, ["shop"]);
 
     written(&send(&mut cluster, other, Request::Remove { stack: stack(), ack: Ack::Default, timeout: TIMEOUT }));
     assert!(!is_wanted(&cluster));
