@@ -15,7 +15,7 @@ const APPLICATIONS: u16 = 20;
 const ADDRESS: [u8; 4] = [10, 79, 0, 50];
 const FIRST_PORT: u16 = 8_000;
 const POLL: Duration = Duration::from_millis(200);
-const SERVER: &str = "image: busybox, init: true, command: [httpd, -f, -h, /etc]";
+const SERVER: &str = "image: busybox, pull_policy: never, init: true, command: [httpd, -f, -h, /etc]";
 
 /// The times of one run, in seconds.
 #[derive(Debug)]
