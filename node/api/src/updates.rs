@@ -37,7 +37,7 @@ pub struct UpdateRow {
     pub id: String,
     /// When it was ordered (milliseconds since 1970).
     pub at_ms: u64,
-    /// What it has changed, for people.
+    /// A summary of the change, for people.
     pub summary: String,
     /// The points from before it: `awaited`, `kept`, `missed`, or `none` if it needs none.
     pub points: String,
