@@ -130,9 +130,18 @@ impl Site {
     /// # Panics
     /// If that does not happen in time.
     pub fn form_cluster(&self) {
+        self.form_cluster_with_engines(self.hosts.len());
+    }
+
+    /// Forms a cluster of all hosts, of which only the first `count` get an engine. The others need [`Init::Script`],
+    /// because systemd starts the engine by itself.
+    ///
+    /// # Panics
+    /// If some node does not see exactly that many engines in time.
+    pub fn form_cluster_with_engines(&self, count: usize) {
         let busybox = dunlin_test_host::engine::busybox_tree().expect("busybox");
         std::thread::scope(|scope| {
-            for host in &self.hosts {
+            for host in &self.hosts[..count] {
                 scope.spawn(|| {
                     host.start_engine();
                     host.write("/run/busybox.tar", &busybox);
@@ -144,7 +153,7 @@ impl Site {
         for host in &self.hosts[1..] {
             host.join_cluster(&self.hosts[0], &token);
         }
-        self.wait_for_engines();
+        self.wait_for_engine_count(count);
     }
 
     /// Imports a tar archive of a file tree as an image into every engine.
@@ -159,8 +168,12 @@ impl Site {
 
     /// Waits until every node sees all nodes alive and with an engine.
     pub fn wait_for_engines(&self) {
+        self.wait_for_engine_count(self.hosts.len());
+    }
+
+    fn wait_for_engine_count(&self, count: usize) {
         for host in &self.hosts {
-            until("all nodes alive", TIMEOUT, || check_all_have_engines(&host.json(&["nodes"])?, self.hosts.len()));
+            until("all nodes alive", TIMEOUT, || check_all_have_engines(&host.json(&["nodes"])?, count));
         }
     }
 

@@ -52,13 +52,17 @@ pub(super) fn start_shop() -> Site {
 fn start_shop_with(init: Init) -> Site {
     let site = Site::with_init(3, init);
     site.form_cluster();
+    deploy_shop(&site);
+    site
+}
+
+fn deploy_shop(site: &Site) {
     let home = &site.hosts[0];
     home.sh("dunlin address add 10.79.0.50");
     home.deploy("shop", SHOP);
-    assert_eq!(host_of(&site, "shop/db"), 0);
+    assert_eq!(host_of(site, "shop/db"), 0);
     inside(home, "shop/db", "echo one >/data/rows; sync");
     wait_for_writes(home, "shop_data");
-    site
 }
 
 pub(super) fn arm(host: &Machine) {
@@ -103,6 +107,30 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
     let id = find_point(old_home, "set-aside")["id"].as_str().unwrap().to_owned();
     run(old_home, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
     assert_eq!(old_home.sh("cat lost/rows"), "one\nunsent");
+}
+
+#[test]
+fn application_fails_over_between_two_hosts_if_the_third_has_no_docker() {
+    if !can_run("application_fails_over_between_two_hosts_if_the_third_has_no_docker") {
+        return;
+    }
+    let mut site = Site::with_init(3, Init::Script);
+    site.hosts[2].agent_args = ["--cpus", "1", "--memory", "1G"].map(str::to_owned).to_vec();
+    site.form_cluster_with_engines(2);
+    assert!(!site.hosts[2].path("/run/docker.sock").exists());
+
+    deploy_shop(&site);
+    let home = &site.hosts[0];
+    arm(home);
+    assert_eq!(wait_for_writes(home, "shop_data"), "h2");
+    until_shown(home, &["whatif", "--lose-any"], "each application would survive");
+    let problems = site.hosts[2].query("problems").unwrap().to_string();
+    assert!(!problems.contains("engine-down"), "{problems}");
+
+    site.cut_power(0);
+    wait_for_page(&site, "one");
+    assert_eq!(host_of(&site, "shop/db"), 1);
+    until_shown(&site.hosts[1], &["events"], "over from h1");
 }
 
 #[test]
