@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -301,10 +301,19 @@ fn cache_keeps_the_requests_of_an_upload_constant_and_hides_no_damage() {
 #[test]
 fn lock_waits_for_the_release_of_another() {
     let (fixture, target) = Fixture::with_target();
-    let waiting = fixture.open(KEY).unwrap();
+    let folder = FolderStorage(fixture.path("target"));
+    let storage = Arc::new(Failing { folder, requests_left: 1_000.into(), recovers: false });
+    let waiting = Target::open(Arc::<Failing>::clone(&storage), "target", KEY, Arc::default()).unwrap();
     let lock = target.lock(NodeId([1; 16]), "oslo", Duration::ZERO).unwrap();
+
+    // A refused attempt writes its file, lists the locks, reads the other lock and removes its file.
+    let left_after_refusal = storage.requests_left.load(Ordering::Relaxed) - 4;
     let holder = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(300));
+        let began = Instant::now();
+        while storage.requests_left.load(Ordering::Relaxed) > left_after_refusal {
+            assert!(began.elapsed() < Duration::from_mins(1), "the other node has not tried to lock");
+            std::thread::yield_now();
+        }
         lock.release();
     });
     waiting.lock(NodeId([2; 16]), "bergen", Duration::from_mins(1)).unwrap().release();
