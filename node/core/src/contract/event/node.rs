@@ -72,6 +72,7 @@ impl NodeEvent {
         match self {
             Self::GossipNotice { notice } => notice.level,
             Self::RebalanceDone
+            | Self::Flapping { count: 1, .. }
             | Self::HostRecovered { .. }
             | Self::VotersChanged { .. }
             | Self::NetworkRecovered { .. }
@@ -112,12 +113,18 @@ impl fmt::Display for NodeEvent {
             Self::StrayStopped { allocation } => {
                 write!(f, "allocation {allocation} was found running without a claim and is stopped")
             }
-            Self::Flapping { count, hold } => write!(
-                f,
-                "is flapping (recent outages: {count}); it gets no new work for {} s if other nodes have room, \
-                 unless most nodes were lost too",
-                hold.as_secs()
-            ),
+            Self::Flapping { count, hold } => {
+                if *count > 1 {
+                    write!(f, "is flapping (recent outages: {count})")?;
+                } else {
+                    f.write_str("is back after an outage")?;
+                }
+                write!(
+                    f,
+                    "; it gets no new work for {} s if other nodes have room, unless most nodes were lost too",
+                    hold.as_secs()
+                )
+            }
             Self::Isolated { hold } => {
                 write!(f, "lost most nodes at once; takeovers are paused for {} s", hold.as_secs())
             }

@@ -1,5 +1,6 @@
 //! Hold-down: placement avoids a node that failed recently, but only if the rest of the cluster stayed up.
 
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::time::Duration;
 
 use crate::contract::Input;
@@ -71,6 +72,24 @@ fn crash_counts_as_flap_and_clean_restart_does_not() {
         cluster.boot(1);
         cluster.run(Duration::from_secs(15));
         assert_eq!(flaps(&cluster, 1), count);
+    }
+}
+
+#[test]
+fn node_is_shown_as_flapping_only_after_its_second_power_cut() {
+    let mut cluster = Cluster::new(3);
+    let expected =
+        [("is back after an outage;", NoticeLevel::Info), ("is flapping (recent outages: 2);", NoticeLevel::Warn)];
+    for (start, level) in expected {
+        cluster.kill(1);
+        cluster.run(Duration::from_secs(15));
+        cluster.hosts[1].crashed = true;
+        cluster.boot(1);
+        cluster.run(Duration::from_secs(15));
+
+        let event = cluster.hosts[0].events.iter().rfind(|event| event.reason.code() == "flapping").expect("an event");
+        assert!(event.reason.to_string().starts_with(start), "{}", event.reason);
+        assert_eq!(event.reason.level(), level);
     }
 }
 
