@@ -344,7 +344,7 @@ pub(crate) enum Command {
     Context(Context),
     /// List or resolve conflicts between concurrent writes
     ///
-    /// Shows each version with its author, node and time, which version is in force, and the fields that differ.
+    /// Shows each version with its author, node and time, which version is current, and the fields that differ.
     #[command(
         args_conflicts_with_subcommands = true,
         after_help = "Examples:\n  dunlin conflicts\n  dunlin conflicts resolve shop/web --keep 2"

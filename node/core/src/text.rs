@@ -55,7 +55,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(Sizing) => format!("size of {key}"),
         Some(Stopped) => format!("stop of {key}"),
         Some(Failure) => format!("failure {key}"),
-        Some(Voters) => "the list of voters".to_string(),
+        Some(Voters) => "the list of voting nodes".to_string(),
         Some(Finish) => format!("end of {key}"),
         Some(Token) => format!("token {}", hex(&id.key)),
         Some(RegistryLogin) => format!("login at {key}"),

@@ -131,7 +131,7 @@ async fn command(
     time_limit: Duration,
 ) -> Result<Result<(), String>, tokio::time::error::Elapsed> {
     let Some(found) = &target.found else {
-        return Ok(Err("a command cannot be run inside this allocation: use an http or tcp probe".into()));
+        return Ok(Err("a command cannot be run inside this replica: use an http or tcp probe".into()));
     };
     let mut command = match command_in_context(argv, found, target.mounts.as_ref()) {
         Ok(command) => command,

@@ -138,7 +138,7 @@ export function replicaView({ name }) {
       ['Endpoints', row.endpoint.join(', ')],
     ]),
     problemList(rows('problems').filter((problem) => problem.replica === name)),
-    claims.length > 1 && section('Allocations', replicaTable(claims)),
+    claims.length > 1 && section('Instances', replicaTable(claims)),
     replicaCharts(row.service, name),
     section('Placement', placement(name)),
     section('Events', eventTable(rows('events').filter((event) => event.replica === name), 'events', 10)),

@@ -229,7 +229,10 @@ fn exceeded_limit_shows_its_causes_although_checked_a_minute_later() -> Result<(
             .iter()
             .any(|n| n["text"].as_str().is_some_and(|t| t.contains(words)) && host.is_none_or(|h| n["host"] == *h))
     };
-    assert!(said(&slow, "claimed", Some(&of["to"])) && said(&slow, "crash-hosts", Some(&of["from"])), "{slow}");
+    assert!(
+        said(&slow, "assigned to this node", Some(&of["to"])) && said(&slow, "crash-hosts", Some(&of["from"])),
+        "{slow}"
+    );
     let (_, stale) = past("dns-stale: ")?;
     assert!(said(&stale, "no longer answers with sim/web.", None), "{stale}");
     Ok(())

@@ -31,12 +31,12 @@ pub(crate) struct Logs {
     /// is no longer kept.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Show the output of each replica's previous allocation
+    /// Show the output of each replica's previous instance
     ///
     /// Use this for a replica that was replaced, rolled back, moved or removed. For restarts in place, use plain
     /// `dunlin logs`.
     ///
-    /// An agent remembers the last 512 allocations that it saw end since it started. Each node keeps the output of its
+    /// An agent remembers the last 512 instances that it saw end since it started. Each node keeps the output of its
     /// last 64.
     #[arg(short, long, conflicts_with = "follow")]
     pub(crate) previous: bool,

@@ -72,7 +72,7 @@ pub(crate) enum Node {
     /// removal, and cannot reconnect. The other nodes take over its replicas.
     ///
     /// Services with data on the node wait until you run `dunlin volume home` or `dunlin volume rm --forget`; a warning
-    /// names the volumes. Another warning appears if no majority of the voters is left.
+    /// names the volumes. Another warning appears if no majority of the voting nodes is left.
     #[command(after_help = "Examples:\n  dunlin node rm n3\n  dunlin node rm 8c6976e5 --ack all\n  \
                       dunlin node rm n3 --compromised")]
     Rm {

@@ -37,7 +37,7 @@ fn lines(conflict: &ConflictRow) -> Vec<String> {
     let is_merged = !conflict.versions.iter().any(|version| version.in_force);
     for (n, version) in conflict.versions.iter().enumerate() {
         let mark = match (version.in_force, is_merged && !version.removed) {
-            (true, _) => "in force",
+            (true, _) => "current",
             (false, true) => "merged",
             (false, false) => "",
         };
@@ -120,7 +120,7 @@ mod tests {
             lines(&conflict()),
             [
                 "shop/web",
-                "  1  in force  1970-01-01T00:00:00.000Z  by ann on n1  [00aa11bb]",
+                "  1  current   1970-01-01T00:00:00.000Z  by ann on n1  [00aa11bb]",
                 "  2            1970-01-01T00:00:00.001Z  on n2  [12aa11bb]",
                 "       mode: Replicated 2 -> (none)",
                 "  resolve it with: dunlin conflicts resolve shop/web --keep 1",

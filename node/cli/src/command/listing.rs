@@ -49,12 +49,19 @@ pub(super) fn retain_rows<T: DeserializeOwned + Default>(list: &mut Value, mut k
 }
 
 pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
-    show(&fetch(client, ListNodes, args)?, args, print_nodes)
+    let document = fetch(client, ListNodes, args)?;
+    show(&document, args, |rows: Vec<Value>| print_nodes(rows.iter().map(read_node).collect()))
+}
+
+/// Reads a node's row. An agent of 0.2.0 counts only allocations, which include ended ones.
+pub(super) fn read_node(row: &Value) -> NodeRow {
+    let node: NodeRow = read_lenient(row);
+    if row["replicas"].is_null() { NodeRow { replicas: node.allocations, ..node } } else { node }
 }
 
 fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
-    let head = ["NAME", "STATE", "ADDRESS", "ZONE", "CPU", "MEMORY", "ALLOCS", "ID"];
-    let mut table = Table::new(&head).optional_columns(&["ZONE", "ALLOCS", "ADDRESS", "ID"]);
+    let head = ["NAME", "STATE", "ADDRESS", "ZONE", "CPU", "MEMORY", "REPLICAS", "ID"];
+    let mut table = Table::new(&head).optional_columns(&["ZONE", "REPLICAS", "ADDRESS", "ID"]);
     let tenths = |milli: u64| format!("{}.{}", milli / 1_000, milli % 1_000 / 100);
     for row in &rows {
         table.row(vec![
@@ -64,7 +71,7 @@ fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
             cell(&row.zone),
             format!("{}/{}", tenths(row.cpu_reserved_milli), tenths(row.cpu_milli)),
             format!("{}/{}", bytes(row.memory_reserved_bytes), bytes(row.memory_bytes)),
-            row.allocations.to_string(),
+            row.replicas.to_string(),
             short_id(&row.id),
         ]);
     }
@@ -73,12 +80,7 @@ fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
 
 /// Formats a node's state with its flags, such as `alive,cordoned`.
 pub(super) fn state(row: &NodeRow) -> String {
-    let marks = [
-        (row.drained, ",drained"),
-        (row.cordoned, ",cordoned"),
-        (row.voter, ",voter"),
-        (!row.taints.is_empty(), ",tainted"),
-    ];
+    let marks = [(row.drained, ",drained"), (row.cordoned, ",cordoned"), (!row.taints.is_empty(), ",tainted")];
     let state = row.faults.iter().fold(cell(or_empty(&row.state)), |text, fault| text + "," + fault);
     marks.into_iter().filter(|(is_set, _)| *is_set).fold(state, |text, (_, mark)| text + mark)
 }
@@ -126,7 +128,7 @@ pub(super) fn stacks(client: &Client, args: &Listing) -> CommandResult {
 }
 
 fn print_stacks(rows: Vec<StackRow>) -> Result<(), Failure> {
-    let mut table = Table::new(&["STACK", "READY", "IN FORCE", "SERVICES"]);
+    let mut table = Table::new(&["STACK", "READY", "SYNCED", "SERVICES"]);
     for row in &rows {
         let ready = format!("{}/{}", row.ready, row.replicas_wanted);
         table.row(vec![cell(&row.stack), ready, yes_no(row.in_force), cell(&row.services.join(", "))]);

@@ -187,7 +187,7 @@ fn print_revisions(revisions: Vec<RevisionRow>, history: &[HistoryRow]) -> Resul
         let changed = known.changed.join(", ");
         table.row(vec![
             cell(&row.revision),
-            cell(&row.state),
+            cell(if row.state == "in-force" { "current" } else { &row.state }),
             age(known.deployed.as_ref().map_or(row.at_ms, |deployed| deployed.at_ms)),
             runs(row),
             cell(&deployed),

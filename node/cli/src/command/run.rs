@@ -396,7 +396,7 @@ mod tests {
         let client = crate::client::local(std::path::Path::new("nowhere"));
         let mut follower = JobFollower::new(&client, "default/x");
         follower.update(&read_lenient::<AllocationRow>(
-            &json!({"id": "1", "phase": "stopping", "detail": "n2 holds the claim that wins"}),
+            &json!({"id": "1", "phase": "stopping", "detail": "n2 runs this replica instead"}),
         ));
         assert_eq!(follower.reading, None);
         follower.update(&read_lenient::<AllocationRow>(&json!({"id": "2", "phase": "running", "detail": ""})));

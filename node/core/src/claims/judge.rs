@@ -171,7 +171,7 @@ impl Scheduler {
             }
         }
         if has_successor {
-            stop("the new revision is claimed elsewhere")
+            stop("the new revision goes to another node")
         } else if cluster.owned.should_outlast_strays(id) {
             Judgement::Keep
         } else if cluster.owned.strays.is_empty() && affinities_allow(cluster, &own.record, current) {

@@ -49,7 +49,7 @@ impl WaitReason {
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Claimable => f.write_str("about to be claimed"),
+            Self::Claimable => f.write_str("about to get a node"),
             Self::NoNodeFits { misfits } => f.write_str(&misfits.join("; ")),
             Self::Dependency { service, until, has_failed } => {
                 let until = match until {
@@ -61,12 +61,12 @@ impl fmt::Display for WaitReason {
                 write!(f, "waits for {service} {until}{end}")
             }
             Self::FirstWave => f.write_str("waits for the end of the stack's first wave"),
-            Self::NoVoters => f.write_str("no voters are named yet"),
-            Self::NoMajority { present, of } => write!(f, "no majority of the voters is up: {present} of {of}"),
+            Self::NoVoters => f.write_str("no voting nodes are chosen yet"),
+            Self::NoMajority { present, of } => write!(f, "no majority of the voting nodes is up: {present} of {of}"),
             Self::VotersRemoved { present, of } => {
-                write!(f, "most of the voters were removed ({present} of {of} are up): run `dunlin node new-voters`")
+                write!(f, "most voting nodes were removed ({present} of {of} are up): run `dunlin node new-voters`")
             }
-            Self::LeaseRefused { detail } => write!(f, "waits for a majority of the voters{detail}"),
+            Self::LeaseRefused { detail } => write!(f, "waits for a majority of the voting nodes{detail}"),
         }
     }
 }

@@ -473,7 +473,7 @@ impl UpdateGate {
             None => update.points = Some(ask_for_points(view, stack, id, update)),
             Some(points) if is_overdue => {
                 for state in points.values_mut().filter(|state| **state == PointState::Awaited) {
-                    *state = PointState::Missed(format!("its standby got no cut within {} s", CUT_PATIENCE.as_secs()));
+                    *state = PointState::Missed(format!("its standby stayed behind for {} s", CUT_PATIENCE.as_secs()));
                 }
             }
             Some(_) => {}

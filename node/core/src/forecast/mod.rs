@@ -155,7 +155,7 @@ fn take_leaseless(
         action: "wait".into(),
         from: from(&replica).map(|node| node_name(view, node)).unwrap_or_default(),
         to: String::new(),
-        why: Vec::from(["no majority of the voters is left to grant its lease".to_string()]),
+        why: Vec::from(["no majority of the voting nodes is left to let it run".to_string()]),
     });
     waits.collect()
 }

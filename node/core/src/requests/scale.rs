@@ -71,7 +71,7 @@ impl Node {
         let is_rival = |other: &Record| specification(other).is_some_and(|spec| Some(spec) != specification(&held));
         let has_conflict = conflicts::of_register(self.snapshot(), &register).is_some()
             && state.upcoming(&register).iter().any(is_rival);
-        let warning = has_conflict.then(|| format!("{key} had conflicting versions; scaling keeps the one in force"));
+        let warning = has_conflict.then(|| format!("{key} had conflicting versions; scaling keeps the current one"));
         manifest.services.insert(key.service.clone(), stamp);
         let mut batch = Batch::from([(register, Some(payload))]);
         if let Some(rollout) = self.rollout_editor().scale_rollout(key, replicas, stamp) {

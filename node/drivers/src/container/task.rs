@@ -199,7 +199,7 @@ impl ContainerTask {
         let event = match (&self.live, self.last) {
             (Some(live), _) if live.attempt == attempt => DriverEvent::Started { alloc, attempt, instance: None },
             (Some(live), _) => {
-                let text = format!("run {} of this allocation has not ended yet", live.attempt);
+                let text = format!("run {} of this replica has not ended yet", live.attempt);
                 DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::Other(text) }
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
@@ -369,7 +369,7 @@ impl ContainerTask {
                     }
                 }
                 Some(TaskCommand::Start(other)) => {
-                    let failure = StartFailure::Other(format!("run {attempt} of this allocation has not ended yet"));
+                    let failure = StartFailure::Other(format!("run {attempt} of this replica has not ended yet"));
                     self.emit(DriverEvent::StartFailed { alloc: self.alloc, attempt: other.attempt, failure }).await;
                 }
                 Some(TaskCommand::Forget) => {
@@ -391,7 +391,7 @@ impl ContainerTask {
         let _kept = found.pop_if(|newest| newest.attempt < attempt && newest.state == State::Exited);
         for old in found {
             if !self.engine.stop_and_remove(&old).await {
-                let text = format!("run {} of this allocation could not be removed", old.attempt);
+                let text = format!("run {} of this replica could not be removed", old.attempt);
                 return Err(StartFailure::Other(text));
             }
         }

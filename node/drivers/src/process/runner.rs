@@ -258,7 +258,7 @@ impl Runner {
         let event = match (&self.live, self.last) {
             (Some(live), _) if live.attempt == attempt => DriverEvent::Started { alloc, attempt, instance: None },
             (Some(live), _) => {
-                let text = format!("run {} of this allocation has not ended yet", live.attempt);
+                let text = format!("run {} of this replica has not ended yet", live.attempt);
                 DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::Other(text) }
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },

@@ -165,7 +165,7 @@ impl Copier {
         };
         while !self.ask(ask_for_cut).await? {
             if asked.elapsed() > CUT_PATIENCE {
-                return Err(MoveFailure::Transient("the standby gets no cuts".to_owned()));
+                return Err(MoveFailure::Transient("the standby does not catch up".to_owned()));
             }
             tokio::time::sleep(CUT_POLL).await;
         }

@@ -193,7 +193,7 @@ impl Copier {
         let goal = match change {
             HistoryChange::Save => {
                 if !self.await_cut(group, &slot.copy).await {
-                    return Err(MoveFailure::Transient("the standby gets no cuts".to_owned()));
+                    return Err(MoveFailure::Transient("the standby does not catch up".to_owned()));
                 }
                 return Ok(vec![slot.run(|copy| copy.save_point(PointKind::Last)).await?]);
             }

@@ -169,7 +169,9 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
         eprintln!("warning: {replica} has not moved to another node, and stops now");
     }
     if is_needed_as_voter(client)? {
-        eprintln!("warning: too few voters remain for `partition: majority`; see `dunlin node new-voters --help`");
+        eprintln!(
+            "warning: too few voting nodes remain for `partition: majority`; see `dunlin node new-voters --help`"
+        );
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(super) fn run(client: &Client, args: &Logs) -> CommandResult {
     if ids.is_empty() {
         let what = if args.what.is_empty() { "any replica".to_owned() } else { args.what.join(" or ") };
         let remedy = "try another node if this agent was restarted; dunlin logs shows restarts in place";
-        return Err(Failure::new(Kind::Failed, format!("this agent knows no previous allocation of {what}"), remedy));
+        return Err(Failure::new(Kind::Failed, format!("this agent knows no previous instance of {what}"), remedy));
     }
     let sources: Vec<Source> =
         ids.into_iter().map(|(replica, id)| Source { replica, id: Some(id), had_ended: true }).collect();

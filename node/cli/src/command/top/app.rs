@@ -407,7 +407,7 @@ impl App {
             Ok(sources) if sources.is_empty() => {
                 logs.run = Run::Current;
                 logs.is_stale = true;
-                let why = "no previous allocation is known; this log includes restarts in place";
+                let why = "no previous instance is known; this log includes restarts in place";
                 self.notice = Some(Tone::Warning.cell(why));
             }
             Ok(sources) => self.effects.push(Effect::ReadLogs(sources)),

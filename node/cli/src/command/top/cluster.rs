@@ -11,6 +11,7 @@ use dunlin_api::{
 };
 use serde_json::{Map, Value};
 
+use crate::command::listing::read_node;
 use crate::render::table::or_empty;
 
 /// The key of a row in the stream of changes.
@@ -160,12 +161,6 @@ impl Cluster {
         let ready = self.stacks.values().map(|row| row.ready).sum();
         (self.count_steady(&Subject::Cluster, ready), self.stacks.values().map(|row| row.replicas_wanted).sum())
     }
-}
-
-/// An agent of 0.2.0 counts only allocations, which include ended ones.
-fn read_node(row: &Value) -> NodeRow {
-    let node: NodeRow = read_lenient(row);
-    if row["replicas"].is_null() { NodeRow { replicas: node.allocations, ..node } } else { node }
 }
 
 fn update<T>(table: &mut BTreeMap<Key, T>, put: &Map<String, Value>, delete: &[String], read: fn(&Value) -> T) {

@@ -86,7 +86,7 @@ fn problems(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine
 fn stack(row: &StackRow, cluster: &Cluster) -> Vec<PageLine> {
     fields([
         ("ready", fraction(cluster.count_steady(&Subject::Stack(row.stack.clone()), row.ready), row.replicas_wanted)),
-        ("in force", plain(yes_no(row.in_force))),
+        ("synced", plain(yes_no(row.in_force))),
         ("services", plain(row.services.join(", "))),
         ("first wave", plain(row.wave.as_ref().map_or("", |wave| &wave.text))),
     ])
@@ -139,7 +139,7 @@ fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Page
         ("detail", plain(render::replica::detail(row, clock.now_ms))),
         ("ready", plain(yes_no(row.ready && !cluster.is_looping(row)))),
         ("node", plain(&row.node)),
-        ("claimed", moment(row.since_ms, clock)),
+        ("assigned", moment(row.since_ms, clock)),
         ("restarts", plain(row.restarts.to_string())),
         ("ended", moment(row.ended_ms.unwrap_or(0), clock)),
         ("exit code", plain(row.exit_code.map_or_else(String::new, |code| code.to_string()))),
@@ -148,7 +148,7 @@ fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Page
         ("endpoints", plain(row.endpoint.join(", "))),
         ("address", plain(row.network_address.clone().unwrap_or_default())),
         ("revision", plain(short_id(&row.revision))),
-        ("allocation", plain(&row.id)),
+        ("id", plain(&row.id)),
     ])
 }
 

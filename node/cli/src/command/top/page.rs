@@ -29,7 +29,7 @@ const HELP: [(&str, &[(&str, &str)]); 5] = [
         "For the selected row",
         &[
             ("l", "live logs, merged over all nodes"),
-            ("p", "logs of the previous allocations"),
+            ("p", "logs of the previous instances"),
             ("s", "shell in the replica"),
             ("d", "details, with problems and events"),
             ("w, z", "what if its node, or its zone, were lost"),

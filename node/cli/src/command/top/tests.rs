@@ -419,7 +419,7 @@ fn previous_logs_read_newest_past_allocation_or_fall_back() {
     viewer.press("\x1bp");
     viewer.input(Input::Reply(Reply::PastAllocations(Ok(Vec::new()))));
     assert_eq!(viewer.sources(""), ["id-db.1"]);
-    viewer.assert_shows(&["no previous allocation is known"]);
+    viewer.assert_shows(&["no previous instance is known"]);
 }
 
 #[test]

@@ -42,9 +42,9 @@ impl ClaimEvent {
 impl fmt::Display for ClaimEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Claimed { epoch } => write!(f, "claimed, epoch {}", epoch.0),
+            Self::Claimed { epoch } => write!(f, "assigned to this node (assignment {})", epoch.0),
             Self::Adopted => f.write_str("found running and adopted"),
-            Self::Restored => f.write_str("claim restored from disk"),
+            Self::Restored => f.write_str("assignment restored from disk"),
             Self::Rebalanced { detail } => write!(f, "taken {detail}"),
             Self::LeaseGranted => f.write_str("lease granted"),
             Self::GivenUp { detail } => write!(f, "given up: {detail}"),

@@ -73,7 +73,7 @@ impl fmt::Display for NetworkEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const REMEDY: &str = "choose another range with `dunlin network pool CIDR`";
         match self {
-            Self::SubnetClaimed { subnet } => write!(f, "claimed the subnet {subnet}"),
+            Self::SubnetClaimed { subnet } => write!(f, "took the subnet {subnet}"),
             Self::SubnetLost { subnet, to: Some(node) } => write!(f, "lost the subnet {subnet} to {node}"),
             Self::SubnetLost { subnet, to: None } => write!(f, "lost the subnet {subnet}, which is outside the pool"),
             Self::Moved { address } => write!(f, "moved to the address {address}"),

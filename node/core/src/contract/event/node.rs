@@ -111,7 +111,7 @@ impl fmt::Display for NodeEvent {
             Self::Fatal { error } | Self::WasStuck { report: error } => f.write_str(error),
             Self::EntrySkipped { entry } => write!(f, "skipped an unreadable entry of the state file: {entry}"),
             Self::StrayStopped { allocation } => {
-                write!(f, "allocation {allocation} was found running without a claim and is stopped")
+                write!(f, "stops instance {allocation}, which runs here but is not assigned here")
             }
             Self::Flapping { count, hold } => {
                 if *count > 1 {
@@ -130,9 +130,9 @@ impl fmt::Display for NodeEvent {
             }
             Self::RebalanceDone => f.write_str("finished rebalancing: it takes no more replicas from fuller nodes"),
             Self::VotersChanged { count, version } => {
-                write!(f, "the number of voters is {count} (list version {version})")
+                write!(f, "the number of voting nodes is {count} (list version {version})")
             }
-            Self::VotersUnchanged { error } => write!(f, "could not change the voters: {error}"),
+            Self::VotersUnchanged { error } => write!(f, "could not change the voting nodes: {error}"),
             Self::RecordUnreadable { record, version } => write!(
                 f,
                 "record {record:?} cannot be read by this version ({version}); \

@@ -92,8 +92,9 @@ rejections! {
         /// The node knows no such allocation.
         "no-such-allocation" (NotFound) {
             UnknownAllocation { id: AllocId } =>
-                error("this node knows no allocation {id}") remedy("ask the node that ran it"),
-            AllocationGone { id: AllocId } => error("there is no allocation {id} any more") remedy("dunlin ps"),
+                error("this node knows no replica with the id {id}") remedy("ask the node that ran it"),
+            AllocationGone { id: AllocId } =>
+                error("there is no replica with the id {id} any more") remedy("dunlin ps"),
         }
         /// The service has no schedule, or does not allow a second run at a time.
         "cannot-run-now" (BadRequest) {

@@ -77,7 +77,7 @@ impl fmt::Display for Unarmed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooFewVoters => f.write_str("that needs three nodes; any small third one will do"),
-            Self::NewNodes => f.write_str("nodes have just joined, and need half a minute to become voters"),
+            Self::NewNodes => f.write_str("nodes have just joined, and need half a minute to count for a majority"),
             Self::OlderNode(node) => write!(f, "{node} runs an older dunlin"),
             Self::NoCurrentCopy => f.write_str("it has no current copy on another node"),
             Self::NotCopied(name) => write!(f, "its services also need {name}, which has no copy"),

@@ -19,6 +19,6 @@ impl Node {
         if let Some(own) = self.owned.map.get_mut(&id) {
             own.has_short_grace = own.has_nothing_to_save(now);
         }
-        self.stop(id, &format!("{} holds the claim that wins", node_name(&self.view, winner)), now, out);
+        self.stop(id, &format!("{} runs this replica instead", node_name(&self.view, winner)), now, out);
     }
 }

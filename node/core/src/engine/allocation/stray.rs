@@ -39,7 +39,7 @@ impl Node {
         let is_due = |own: &OwnAllocation| own.after.is_empty() && own.start_at <= now + LAZY_DELAY;
         let waiting = self.owned.map.iter().filter(|(_, own)| own.record.phase == Phase::Pending && is_due(own));
         let waiting: Vec<AllocId> = waiting.map(|(id, _)| *id).collect();
-        let why = "something runs here without a claim and does not end; nothing starts beside it";
+        let why = "a leftover replica runs here and has not stopped yet; nothing starts beside it";
         for id in waiting {
             self.stop(id, why, now, out);
         }

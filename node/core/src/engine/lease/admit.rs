@@ -18,7 +18,7 @@ impl Node {
         let list = self.voters();
         let of = list.voters.len();
         if of == 0 {
-            return Some(format!("{name} waits for voters: the first node of the cluster has not named any yet"));
+            return Some(format!("{name} waits until the first node of the cluster has chosen the voting nodes"));
         }
         let lost = of - VoterList::majority(of) + 1;
         let name_of =
@@ -30,7 +30,7 @@ impl Node {
             "are lost it stops everywhere, until enough of them are back with their disks"
         };
         Some(format!(
-            "{name} runs only while more than half of the voters answer ({}): when {lost} of {of} {back}",
+            "{name} runs only while more than half of these nodes answer ({}): when {lost} of {of} {back}",
             names.join(", ")
         ))
     }
@@ -42,8 +42,8 @@ impl Node {
         let of = deciders.len();
         (deciders.contains(&node) && left < VoterList::majority(of)).then(|| {
             format!(
-                "no majority of the voters is left ({left} of {of}): services with partition: majority \
-                 cannot run until `dunlin node new-voters` names new voters"
+                "no majority of the voting nodes is left ({left} of {of}): services with partition: majority \
+                 cannot run until `dunlin node new-voters` names new ones"
             )
         })
     }

@@ -244,7 +244,7 @@ impl Node {
             if own.lingers {
                 self.send_stop(id, now, out);
             } else if own.record.phase.is_live() {
-                self.stop_at_once(id, "too few voters answer: its lease could not be renewed", now, out);
+                self.stop_at_once(id, "too few nodes respond: its lease could not be renewed", now, out);
             }
         }
     }
@@ -293,13 +293,13 @@ fn describe_refusal(view: &View, refused: Option<RefuseReason>) -> String {
         None => String::new(),
         Some(RefuseReason::Booted) => {
             format!(
-                "; a voter has just started or was just named, and grants nothing for up to {} s",
+                "; a voting node has just started or was just chosen, and grants nothing for up to {} s",
                 RESET_QUIET.as_secs()
             )
         }
         Some(RefuseReason::Held(node)) => format!("; {} has it", node_name(view, node)),
         Some(RefuseReason::Ballot(_)) => "; another node asks for it too".to_string(),
-        Some(RefuseReason::List(version)) => format!("; a voter has version {version} of the list of voters"),
-        Some(RefuseReason::Full) => "; a voter's disk is full or hangs, or it has too many leases".to_string(),
+        Some(RefuseReason::List(version)) => format!("; a node has version {version} of the list of voting nodes"),
+        Some(RefuseReason::Full) => "; a voting node's disk is full or hangs, or it has too many leases".to_string(),
     }
 }

@@ -772,7 +772,7 @@ fn suppose_predicts_lease_loss_without_voter_majority() {
         let waiting = cluster.ps(n).into_iter().filter(|row| row.phase == "waiting").map(|row| row.replica);
         assert!(waiting.eq(ends.iter().map(|(replica, _)| replica.clone())), "{}", cluster.describe());
         let details = cluster.ps(n).into_iter().filter(|row| row.phase == "waiting").map(|row| row.detail);
-        assert_eq!(unanimous(details.collect()), "no majority of the voters is up: 1 of 3");
+        assert_eq!(unanimous(details.collect()), "no majority of the voting nodes is up: 1 of 3");
         assert_eq!(suppose(&cluster, n, &[]).changes, [], "it waits already");
         let view = cluster.hosts[n].node.as_ref().expect("it runs").view();
         let planned = ask::plan(view, &voters(&cluster, n), &stack(), &file(&wanted), &BTreeMap::new());

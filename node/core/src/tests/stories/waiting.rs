@@ -94,7 +94,7 @@ fn job_with_corrected_constraint_is_claimed_once() {
     cluster.until("it runs", 5, |f| f.placed("sum").len() == 1);
     cluster.run(Duration::from_secs(5));
     let events = cluster.hosts.iter().flat_map(|host| &host.events);
-    let claims = events.filter(|event| event.reason.to_string().starts_with("claimed, ")).count();
+    let claims = events.filter(|event| event.reason.code() == "claimed").count();
     assert_eq!((claims, starts(&cluster)), (1, 1), "{}", cluster.describe());
 }
 
