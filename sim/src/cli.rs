@@ -23,7 +23,6 @@ use crate::trace::causes::rerun::find_causes;
 pub use crate::trace::progress::ProgressCounters;
 use crate::trace::recording::Recording;
 use crate::world::World;
-use crate::world::queue::SECOND;
 
 /// The name of the scenario that is generated from each seed.
 const SWARM: &str = "swarm";
@@ -68,6 +67,12 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
+    /// The number of seeds to run.
+    #[must_use]
+    pub fn count_seeds(&self) -> u64 {
+        self.seeds.end().saturating_sub(*self.seeds.start()).saturating_add(1)
+    }
+
     /// The command that runs one of the seeds again.
     #[must_use]
     pub fn again(&self, seed: u64) -> String {
@@ -134,7 +139,7 @@ pub fn run(options: &RunOptions) -> Result<Vec<Outcome>, String> {
     run_watched(options, &ProgressCounters::default())
 }
 
-/// Like [`run`], but reports its progress to `watch`.
+/// Like [`run`], but reports its progress to `watch`. After an interrupt it returns the seeds that have begun.
 ///
 /// # Errors
 /// As [`run`].
@@ -145,7 +150,7 @@ pub fn run_watched(options: &RunOptions, watch: &ProgressCounters) -> Result<Vec
 
 /// Like [`run_watched`], but also builds a report. A single seed is recorded as it runs. With several seeds, the worst
 /// one is run again to record it, and so is the one with the slowest failover. If the worst one has violations, it runs
-/// once more to trace their causes.
+/// once more to trace their causes. Nothing runs again after an interrupt.
 ///
 /// # Errors
 /// As [`run`], or two runs of one seed differed.
@@ -153,36 +158,55 @@ pub fn run_reported(options: &RunOptions, watch: &ProgressCounters) -> Result<(V
     let source = Source::of(&options.scenario)?;
     let is_one = options.seeds.start() == options.seeds.end();
     let runs = run_source(&source, options, is_one, watch)?;
+    build_report(&source, options, runs, watch)
+}
+
+fn build_report(
+    source: &Source,
+    options: &RunOptions,
+    runs: Vec<Run>,
+    watch: &ProgressCounters,
+) -> Result<(Vec<Outcome>, Report), String> {
     let (outcomes, mut recordings): (Vec<_>, Vec<_>) = runs.into_iter().unzip();
     let shown = report::worst(&outcomes).ok_or("nothing has run")?;
     let slower = report::slower(&outcomes, shown);
-    let again = |outcome| run_again(&source, options, outcome, watch);
-    let mut recording = recordings.pop().flatten().map_or_else(|| again(shown), Ok)?;
-    let scopes = std::mem::take(&mut recording.run_log.scopes);
     let scenario = source.scenario(shown.seed, options.nodes);
-    recording.run_log.causes = find_causes(scenario, Seed(shown.seed), scopes, watch);
-    let slowest = slower.map(|outcome| Ok::<_, String>((outcome, again(outcome)?))).transpose()?;
-    let slowest = slowest.as_ref().map(|(outcome, recording)| (*outcome, recording));
+    let mut recording = match recordings.pop().flatten() {
+        Some(recording) => recording,
+        None => run_again(source, options, shown, watch)?.unwrap_or_else(|| report::empty_recording(&scenario)),
+    };
+    let scopes = std::mem::take(&mut recording.run_log.scopes);
+    if !watch.is_interrupted() {
+        recording.run_log.causes = find_causes(scenario, Seed(shown.seed), scopes, watch);
+    }
+    let slower_recording = slower.map_or(Ok(None), |outcome| run_again(source, options, outcome, watch))?;
+    let slowest = slower.zip(slower_recording.as_ref());
     let report = Report::new(options, &outcomes, shown, &recording, slowest)?;
     Ok((outcomes, report))
 }
 
-/// Records a finished run by running its seed again.
+/// Records a finished run by running its seed again. Returns `None` after an interrupt.
 fn run_again(
     source: &Source,
     options: &RunOptions,
     of: &Outcome,
     watch: &ProgressCounters,
-) -> Result<Recording, String> {
+) -> Result<Option<Recording>, String> {
+    if watch.is_interrupted() {
+        return Ok(None);
+    }
     let again = RunOptions { seeds: of.seed..=of.seed, ..options.clone() };
     let (outcome, recording) = run_source(source, &again, true, watch)?.pop().ok_or("nothing has run")?;
+    if outcome.is_interrupted {
+        return Ok(None);
+    }
     if outcome.trace_hash != of.trace_hash {
         return Err(format!(
             "seed {} ran differently twice (traces {} and {}): this is a bug in the simulator; please report it",
             of.seed, of.trace_hash, outcome.trace_hash
         ));
     }
-    recording.ok_or_else(|| "nothing was recorded".to_owned())
+    Ok(recording)
 }
 
 /// Like [`run`], but with a scenario that the caller provides. `options.scenario` is not loaded.
@@ -289,7 +313,12 @@ fn run_source(
                 broken.detail.push_str(&format!(" [again: {again}]"));
                 broken.again = Some(again.clone());
             }
+            // Only an interrupted run ends the loop early, so a result that lacks seeds always has a marked outcome.
+            let is_interrupted = outcome.is_interrupted;
             done.push((outcome, recording));
+            if is_interrupted {
+                return done;
+            }
         }
     };
     let mut runs: Vec<Run> = std::thread::scope(|scope| {
@@ -367,12 +396,11 @@ fn run_one(scenario: Arc<Scenario>, seed: u64, is_recorded: bool, watch: &Progre
     if is_recorded {
         world.start_recording();
     }
-    let mut before = world.now;
-    while world.advance(SECOND) {
-        watch.advance(before, world.now);
-        before = world.now;
-    }
+    let is_finished = world.advance_watched(world.scenario.end, watch);
     let recording = world.take_recording();
+    if !is_finished {
+        return (Outcome::of_interrupted(world, begin.elapsed().as_secs_f64()), recording);
+    }
     let outcome = Outcome::of(world, begin.elapsed().as_secs_f64());
     watch.finish_seed(!outcome.violations.is_empty());
     (outcome, recording)
@@ -381,6 +409,7 @@ fn run_one(scenario: Arc<Scenario>, seed: u64, is_recorded: bool, watch: &Progre
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn invalid_options_are_rejected_with_remedy() {
@@ -424,5 +453,71 @@ mod tests {
     fn every_scenario_is_listed_with_description() {
         assert_eq!(list().len(), names().count() + 1);
         assert!(list().iter().all(|(name, about)| show(name, 1, None).is_some() && about.len() > 20));
+    }
+
+    fn kill_one(seeds: RangeInclusive<u64>) -> RunOptions {
+        RunOptions { scenario: "kill-one".to_owned(), nodes: Some(5), seeds, jobs: 1, json: false }
+    }
+
+    fn kill_one_world() -> World {
+        World::new(Source::of("kill-one").expect("it is built in").scenario(1, Some(5)), Seed(1))
+    }
+
+    fn interrupted() -> ProgressCounters {
+        let watch = ProgressCounters::default();
+        watch.interrupt();
+        watch
+    }
+
+    #[test]
+    fn watching_does_not_change_the_trace() -> Result<(), String> {
+        let mut world = kill_one_world();
+        while world.advance(SECOND) {}
+        assert_eq!(run(&kill_one(1..=1))?[0].trace_hash, Outcome::of(world, 1.0).trace_hash);
+        Ok(())
+    }
+
+    #[test]
+    fn run_interrupted_during_failover_reports_what_ran() -> Result<(), String> {
+        let mut world = kill_one_world();
+        world.start_recording();
+        world.advance(25 * SECOND + SECOND / 4);
+        assert!(!world.advance_watched(world.scenario.end, &interrupted()));
+        let recording = world.take_recording();
+        let runs = vec![(Outcome::of_interrupted(world, 1.0), recording)];
+        let (outcomes, report) = build_report(&Source::of("kill-one")?, &kill_one(1..=1), runs, &interrupted())?;
+        assert!(outcomes[0].violations.is_empty(), "the final checks would fail here");
+        assert!(report.html.contains("Placements"));
+
+        let document: serde_json::Value = serde_json::from_str(&report.json).map_err(|e| e.to_string())?;
+        for text in [report.html, view(&document, false, |bytes| bytes.to_string())] {
+            assert!(text.contains("was interrupted at 25.250 s"), "{text}");
+            assert!(!text.contains("promise was kept"), "{text}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn interrupt_before_first_event_leaves_one_marked_outcome() -> Result<(), String> {
+        for seeds in [1..=1, 1..=9] {
+            let (outcomes, report) = run_reported(&kill_one(seeds), &interrupted())?;
+            assert_eq!(outcomes.len(), 1);
+            assert_eq!(outcomes[0].events, 0);
+            assert!(report.html.contains("Seed 1 was interrupted at 0.000 s"));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn interrupt_after_last_seed_keeps_verdict_and_reruns_nothing() -> Result<(), String> {
+        let source = Source::of("kill-one")?;
+        let options = kill_one(1..=2);
+        let runs = run_source(&source, &options, false, &ProgressCounters::default())?;
+        let watch = interrupted();
+        let (_, report) = build_report(&source, &options, runs, &watch)?;
+        assert_eq!(watch.time_ms(), (0, 0));
+        assert!(report.html.contains("Every promise was kept"));
+        assert!(report.html.contains("stopped before it recorded this seed"));
+        Ok(())
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn text(input: &ReportInput<'_>) -> String {
     page.open("body", &[]);
     page.open("main", &[]);
     head(&mut page, input);
+    interrupt(&mut page, input);
     verdict(&mut page, input);
     figures(&mut page, input);
     over_time(&mut page, input);
@@ -55,17 +56,39 @@ fn head(page: &mut Markup, input: &ReportInput<'_>) {
     };
     let nodes = u64::from(shown.nodes);
     let replicas = u64::from(shown.replicas);
-    let text = format!(
-        "{}, {}, {seeds}, {:.0} s of virtual time each",
-        count(nodes, "node", "nodes"),
-        count(replicas, "replica", "replicas"),
-        shown.simulated_s
-    );
+    let duration = if input.is_interrupted() {
+        "interrupted".to_owned()
+    } else {
+        format!("{:.0} s of virtual time each", shown.simulated_s)
+    };
+    let text =
+        format!("{}, {}, {seeds}, {duration}", count(nodes, "node", "nodes"), count(replicas, "replica", "replicas"));
     page.leaf("p", &[("class", &"quiet")], text);
+}
+
+/// Says which seeds were interrupted, and when.
+fn interrupt(page: &mut Markup, input: &ReportInput<'_>) {
+    if !input.is_interrupted() {
+        return;
+    }
+    page.open("section", &[("class", &"verdict partial")]);
+    page.leaf("h2", &[], "Interrupted");
+    for outcome in input.outcomes {
+        if let Some(text) = outcome.describe_interrupt() {
+            page.leaf("p", &[], format!("Seed {} was {text}.", outcome.seed));
+        }
+    }
+    let finished = input.outcomes.iter().filter(|outcome| !outcome.is_interrupted).count();
+    let all = count(input.options.count_seeds(), "seed", "seeds");
+    page.leaf("p", &[], format!("{finished} of {all} ran to the end. The figures cover only what ran."));
+    page.close();
 }
 
 fn verdict(page: &mut Markup, input: &ReportInput<'_>) {
     let broken: Vec<_> = input.outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).collect();
+    if broken.is_empty() && input.is_interrupted() {
+        return;
+    }
     let all = input.outcomes.len() as u64;
     let class = if broken.is_empty() { "verdict good" } else { "verdict bad" };
     page.open("section", &[("class", &class)]);
@@ -130,6 +153,16 @@ fn over_time(page: &mut Markup, input: &ReportInput<'_>) {
     let recording = input.recording;
     page.open("section", &[]);
     page.leaf("h2", &[], format!("Seed {} over time", input.shown.seed));
+    if recording.series.at_s.is_empty() {
+        page.leaf(
+            "p",
+            &[("class", &"quiet")],
+            "The command stopped before it recorded this seed. For its charts, run:",
+        );
+        page.leaf("pre", &[], format!("{} --report out", input.command(input.shown.seed)));
+        page.close();
+        return;
+    }
     if input.outcomes.len() > 1 {
         let why = if input.shown.violations.is_empty() {
             "The slowest seed."

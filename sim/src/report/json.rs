@@ -29,6 +29,9 @@ pub struct Outcome {
     pub seed: u64,
     /// The simulated time.
     pub simulated_s: f64,
+    /// True if the run was stopped at `simulated_s`, so that the final checks did not run.
+    #[serde(default, rename = "interrupted")]
+    pub is_interrupted: bool,
     /// The real time. It is not determined by the seed.
     pub wall_s: f64,
     /// The number of simulator events.
@@ -151,8 +154,26 @@ impl std::fmt::Display for LoadOutcome {
 
 impl Outcome {
     /// Collects the outcome of a finished run.
+    pub(crate) fn of(mut world: World, wall_s: f64) -> Self {
+        Self::collect(&mut world, wall_s)
+    }
+
+    /// Collects the outcome of a run that was stopped before its final checks.
+    pub(crate) fn of_interrupted(mut world: World, wall_s: f64) -> Self {
+        let outcome = Self { is_interrupted: true, ..Self::collect(&mut world, wall_s) };
+        // The process is about to exit, and freeing gigabytes piece by piece would delay the report.
+        std::mem::forget(world);
+        outcome
+    }
+
+    /// Says when the run was interrupted, or returns `None` if it ran to its end.
+    #[must_use]
+    pub fn describe_interrupt(&self) -> Option<String> {
+        self.is_interrupted.then(|| format!("interrupted at {:.3} s; the final checks did not run", self.simulated_s))
+    }
+
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-    pub(crate) fn of(world: World, wall_s: f64) -> Self {
+    fn collect(world: &mut World, wall_s: f64) -> Self {
         let hosts = u32::try_from(world.hosts.len()).unwrap_or(u32::MAX);
         let simulated_s = crate::trace::measure::seconds(world.now);
         let mut sent = Samples::default();
@@ -167,11 +188,11 @@ impl Outcome {
             counts = counts.plus(&host.counts());
         }
         let replicas = world.wanted_replicas();
-        let unready = p3_progress::unready(&world);
+        let unready = p3_progress::unready(world);
         let faults = world.effect_counts();
         let renewals = world.renewals();
-        let mut figures = world.truth.figures;
-        let samples = DurationSamples::of(&figures);
+        let figures = &mut world.truth.figures;
+        let samples = DurationSamples::of(figures);
         Self {
             scenario: world.scenario.name.clone(),
             nodes: hosts,
@@ -180,12 +201,13 @@ impl Outcome {
             load: world.loads.iter().map(|(key, record)| record.summarize(key)).collect(),
             seed: world.seed.0,
             simulated_s,
+            is_interrupted: false,
             wall_s,
             events: world.events,
             events_per_s: (world.events as f64 / wall_s.max(1e-9)) as u64,
             peak_rss_bytes: peak_rss(),
             trace_hash: format!("{:016x}", world.trace),
-            violations: world.checks.violations,
+            violations: std::mem::take(&mut world.checks.violations),
             membership_converge_s: figures.membership_converge.seconds(),
             detect_s: figures.detect.seconds(),
             failover_s: figures.failover.seconds(),

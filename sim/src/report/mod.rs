@@ -24,6 +24,7 @@ use distribution::Distribution;
 use json::{DurationSamples, Outcome};
 
 use crate::cli::RunOptions;
+use crate::scenario::Scenario;
 use crate::trace::recording::Recording;
 
 /// A report of one run or many.
@@ -78,10 +79,31 @@ impl Report {
 }
 
 impl ReportInput<'_> {
+    fn is_interrupted(&self) -> bool {
+        self.outcomes.iter().any(|outcome| outcome.is_interrupted)
+    }
+
     /// Returns the command that reproduces a seed.
     fn command(&self, seed: u64) -> String {
         let nodes = self.options.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
         format!("dunlin sim run {}{nodes} --seed {seed}", quoted(&self.options.scenario))
+    }
+}
+
+/// Returns a recording without samples, for a seed that an interrupt kept from being recorded.
+pub(crate) fn empty_recording(scenario: &Scenario) -> Recording {
+    Recording {
+        about: scenario.about.clone(),
+        end: 0,
+        network: scenario.network.clone(),
+        quiet_from: scenario.quiet_from(),
+        settle_by: scenario.quiet_from() + scenario.settle,
+        series: Default::default(),
+        heat: Default::default(),
+        stays: Default::default(),
+        run_log: Default::default(),
+        script: Vec::new(),
+        names: Default::default(),
     }
 }
 
@@ -150,7 +172,7 @@ mod tests {
     use super::*;
     use crate::check::state::Violation;
     use crate::operators::stack;
-    use crate::scenario::{self, Action, Crash, Scenario, Step, Target};
+    use crate::scenario::{self, Action, Crash, Step, Target};
     use crate::trace::failover::Loss;
     use crate::trace::measure::{Quantiles, Sample};
     use crate::trace::recording::{HeatMap, Series};

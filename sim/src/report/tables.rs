@@ -145,7 +145,7 @@ pub(super) fn seeds(page: &mut Markup, input: &ReportInput<'_>) {
     let known = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), time);
     for outcome in outcomes.iter().take(MAX_SEEDS) {
         let verdict = outcome.violations.first().map_or_else(
-            || "kept".to_owned(),
+            || String::from(if outcome.is_interrupted { "interrupted" } else { "kept" }),
             |first| match outcome.violations.len() - 1 {
                 0 => first.invariant.clone(),
                 more => format!("{} and {more} more", first.invariant),

@@ -154,13 +154,7 @@ impl World {
     pub(crate) fn advance(&mut self, time: Nanos) -> bool {
         let end = self.scenario.end;
         let until = end.min(self.now + time);
-        while let Some((at, event)) = self.queue.pop(until) {
-            self.record_until(at);
-            self.now = at;
-            if let Some(event) = self.defer_if_busy(event) {
-                self.handle_event(event);
-            }
-        }
+        while self.handle_next(until) {}
         self.record_until(until);
         self.now = until;
         if until < end {
@@ -168,6 +162,17 @@ impl World {
         }
         self.finish();
         false
+    }
+
+    /// Handles the next event. Returns false if none is due by `until`.
+    pub(crate) fn handle_next(&mut self, until: Nanos) -> bool {
+        let Some((at, event)) = self.queue.pop(until) else { return false };
+        self.record_until(at);
+        self.now = at;
+        if let Some(event) = self.defer_if_busy(event) {
+            self.handle_event(event);
+        }
+        true
     }
 
     /// Handles an event. If the event is for an agent, that agent must be neither busy nor paused.

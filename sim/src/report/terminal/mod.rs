@@ -99,7 +99,13 @@ fn summary(page: &mut Page<'_>) {
     let size = format!("{} nodes, {} replicas", run.nodes, run.replicas);
     let head = format!("{}: {size}, {seeds}, {:.0} s", cut(&run.scenario, 30), run.simulated_s.min(1e9));
     page.styled_line(Style::Bold, &cut(&head, WIDTH));
+    for run in report.runs.iter() {
+        if let Some(text) = run.describe_interrupt() {
+            page.styled_line(Style::Red, &cut(&format!("seed {} was {text}", run.seed), WIDTH));
+        }
+    }
     match report.runs.iter().filter(|run| !run.violations.is_empty()).count() {
+        0 if report.runs.iter().any(|run| run.is_interrupted) => {}
         0 => page.styled_line(Style::Green, "every promise was kept"),
         broken => page.styled_line(Style::Red, &format!("{broken} of {runs} runs broke a promise")),
     }
