@@ -1,10 +1,14 @@
-//! Tests the simulator as users run it: every command of the tutorial, and a simulation of a running cluster.
+//! Tests the simulator as users run it: the tutorial, interrupts, and a simulation of a running cluster.
 
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Child, ChildStderr, Command, Output, Stdio};
 
 use dunlin_tests::cluster::{Cluster, text};
 use dunlin_tests::env::dunlin;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 /// Runs a shell command in `folder`, with the binary under test first on `PATH`.
@@ -41,6 +45,81 @@ fn zone_tutorial_commands_behave_as_documented() {
     }
     let page = std::fs::read_to_string(folder.path().join("out/report.html")).expect("the report");
     assert!(page.contains("crash-hosts") && page.contains("Every promise was kept"), "{page:.300}");
+}
+
+/// `dunlin sim run long.yaml` in the background. Its standard output goes to `run.json`.
+struct LongRun {
+    child: Child,
+    stderr: BufReader<ChildStderr>,
+}
+
+impl LongRun {
+    fn start(folder: &Path, seeds: &str) -> Self {
+        let mut child = Command::new(dunlin())
+            .args(["sim", "run", "long.yaml", "--json", "--report", "out", "--seeds", seeds])
+            .current_dir(folder)
+            .stdout(File::create(folder.join("run.json")).expect("a file"))
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it starts");
+        let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
+        Self { child, stderr }
+    }
+
+    /// Reads standard error up to the first line that contains `part`, and returns that line.
+    fn wait_for_line(&mut self, part: &str) -> String {
+        let mut lines = (&mut self.stderr).lines().map_while(Result::ok);
+        lines.find(|line| line.contains(part)).unwrap_or_else(|| panic!("it ended without printing {part:?}"))
+    }
+
+    fn send(&self, signal: Signal) {
+        kill(Pid::from_raw(self.child.id().cast_signed()), signal).expect("it runs");
+    }
+}
+
+impl Drop for LongRun {
+    fn drop(&mut self) {
+        let _ended_already = self.child.kill();
+        let _status = self.child.wait();
+    }
+}
+
+#[test]
+fn long_run_logs_progress_and_reports_after_a_signal() {
+    let scenario = "name: x\nabout: y\nhosts: 100\nstart: running\nservices: [{name: web, replicas: 3}]\n\
+                    settle: 30s\nend: 600000s\n";
+    // Several seeds give an array, even if only one has begun.
+    for (signal, seeds, pointer) in [(Signal::SIGINT, "1..1", ""), (Signal::SIGTERM, "1..9", "/0")] {
+        let folder = tempfile::tempdir().expect("a folder");
+        std::fs::write(folder.path().join("long.yaml"), scenario).expect("a file");
+        let mut run = LongRun::start(folder.path(), seeds);
+        let progress = run.wait_for_line("real time");
+        assert!(!progress.contains(['\x1b', '\r']), "{progress:?}");
+        run.send(signal);
+        assert_eq!(run.child.wait().expect("it exits").code(), Some(130));
+
+        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("it was written");
+        let document: Value = serde_json::from_str(&read("run.json")).expect("nothing but JSON");
+        let outcome = document.pointer(pointer).expect("an outcome");
+        assert_eq!(outcome["interrupted"], true, "{document}");
+        let at = outcome["simulated_s"].as_f64().expect("a time");
+        assert!(read("out/report.html").contains(&format!("Seed 1 was interrupted at {at:.3} s")));
+        let compared = shell("dunlin sim compare out run.json", folder.path());
+        assert!(text(&compared.stderr).contains("an interrupted run"), "{compared:?}");
+    }
+}
+
+#[test]
+fn second_ctrl_c_ends_a_run_that_cannot_stop() {
+    let folder = tempfile::tempdir().expect("a folder");
+    assert!(shell("mkfifo long.yaml", folder.path()).status.success());
+    let mut run = LongRun::start(folder.path(), "1..1");
+    // This returns once the command opens its scenario, which never arrives.
+    let _writer = File::create(folder.path().join("long.yaml")).expect("the pipe");
+    run.send(Signal::SIGINT);
+    run.wait_for_line("a second Ctrl-C");
+    run.send(Signal::SIGINT);
+    assert_eq!(run.child.wait().expect("it exits").code(), Some(130));
 }
 
 #[test]

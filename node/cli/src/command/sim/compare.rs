@@ -101,6 +101,10 @@ fn runs(what: &str) -> Result<Vec<Value>, Failure> {
     let document =
         view::load_report(what)?.ok_or_else(|| Failure::usage(format!("{what} is not a simulation result"), remedy))?;
     let runs = document.get("runs").and_then(Value::as_array).cloned().unwrap_or_default();
+    // A partial run has fewer moves and broken promises, so it would pass for an improvement.
+    if runs.iter().any(|run| run["interrupted"] == true) {
+        return Err(Failure::usage(format!("{what} contains an interrupted run"), "run the scenario to its end"));
+    }
     if runs.is_empty() { Err(Failure::usage(format!("{what} contains no runs"), remedy)) } else { Ok(runs) }
 }
 

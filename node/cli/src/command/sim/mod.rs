@@ -1,6 +1,7 @@
 //! `dunlin sim`: runs the real node code on virtual nodes. This module has `run`, `list`, `show` and the progress line.
 
 pub(super) mod compare;
+mod estimate;
 pub(super) mod figures;
 pub(super) mod from_cluster;
 pub(super) mod init;
@@ -12,12 +13,15 @@ pub(super) mod view;
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use dunlin_sim::cli::{Outcome, ProgressCounters, RunOptions};
 use dunlin_sim::scenario::is_compose;
+use nix::sys::signal::Signal;
 use serde::Serialize;
 
+use self::estimate::Estimate;
 use super::CommandResult;
 use crate::args::Sim;
 use crate::client::Client;
@@ -26,6 +30,10 @@ use crate::render;
 use crate::render::progress;
 use crate::render::table::Table;
 use crate::saved_text;
+use crate::signals::{exit_by, on_signals};
+
+/// The exit code after Ctrl-C or SIGTERM.
+const INTERRUPTED: u8 = 130;
 
 #[derive(Serialize)]
 struct ScenarioRow {
@@ -75,22 +83,48 @@ pub(super) fn run_file(file: &str, seeds: Option<&str>, folder: Option<&Path>, j
 }
 
 fn run_all(options: &RunOptions, folder: Option<&Path>, traces: &Path) -> CommandResult {
+    let watch = Arc::new(ProgressCounters::default());
+    interrupt_on_signals(Arc::clone(&watch))?;
     let outcomes = match folder {
-        None => run_with_progress(options, |watch| dunlin_sim::cli::run_watched(options, watch))?,
-        Some(folder) => run_with_report(options, folder)?,
+        None => run_with_progress(options, &watch, dunlin_sim::cli::run_watched)?,
+        Some(folder) => run_with_report(options, &watch, folder)?,
     };
-    let done = print_outcomes(&outcomes, options.json);
-    trace::write_traces(options, &outcomes, traces)?;
-    done
+    let printed = print_outcomes(&outcomes, options);
+    let done = trace::write_traces(options, &outcomes, traces).and(printed);
+    if !watch.is_interrupted() {
+        return done;
+    }
+
+    if let Err(failure) = done {
+        failure.print();
+    }
+    let finished = outcomes.iter().filter(|outcome| !outcome.is_interrupted).count();
+    progress::print_note(&format!("interrupted: {finished} of {} seeds ran to the end", options.count_seeds()));
+    Ok(ExitCode::from(INTERRUPTED))
+}
+
+/// Makes Ctrl-C and SIGTERM stop the runs. A second Ctrl-C ends the process. A second SIGTERM does not, because
+/// `timeout` sends one to its child and another to the process group.
+fn interrupt_on_signals(watch: Arc<ProgressCounters>) -> Result<(), Failure> {
+    let handled = on_signals(&[Signal::SIGINT, Signal::SIGTERM], move |signal| {
+        if !watch.is_interrupted() {
+            progress::print_note("stopping; a second Ctrl-C exits without a report");
+            watch.interrupt();
+        } else if signal == Signal::SIGINT {
+            exit_by(signal);
+        }
+    });
+    handled.map_err(|error| Failure::failed(format!("cannot handle Ctrl-C: {error}")))
 }
 
 /// Runs the seeds of `options` with a progress line.
 pub(super) fn run_with_progress<T>(
     options: &RunOptions,
-    work: impl FnOnce(&ProgressCounters) -> Result<T, String>,
+    watch: &ProgressCounters,
+    work: impl FnOnce(&RunOptions, &ProgressCounters) -> Result<T, String>,
 ) -> Result<T, Failure> {
-    let seeds = (options.seeds.end() - options.seeds.start()).saturating_add(1);
-    while_seeds_run(seeds, options.jobs, work).map_err(|e| Failure::usage(e, remedy(&options.scenario)))
+    while_seeds_run(options.count_seeds(), options.jobs, watch, || work(options, watch))
+        .map_err(|e| Failure::usage(e, remedy(&options.scenario)))
 }
 
 /// Suggests a command for a scenario that cannot be loaded. Returns nothing if it can be loaded: the error is then
@@ -108,17 +142,21 @@ pub(super) fn remedy(scenario: &str) -> String {
 }
 
 /// Runs `work` with a progress line for this number of seeds.
-pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, work: impl FnOnce(&ProgressCounters) -> T) -> T {
-    let watch = ProgressCounters::default();
+pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, watch: &ProgressCounters, work: impl FnOnce() -> T) -> T {
     let begin = Instant::now();
-    progress::with_progress(|| progress_line(&watch, seeds, jobs, begin.elapsed().as_secs_f64()), || work(&watch))
+    let estimate = Mutex::new(Estimate::default());
+    let text = || {
+        let mut estimate = estimate.lock().unwrap_or_else(PoisonError::into_inner);
+        progress_line(watch, &mut estimate, seeds, jobs, begin.elapsed().as_secs_f64())
+    };
+    progress::with_logged_progress(text, work)
 }
 
 /// Formats the progress line: position, speed and remaining time.
 #[allow(clippy::cast_precision_loss, reason = "for display")]
-fn progress_line(watch: &ProgressCounters, seeds: u64, jobs: usize, passed: f64) -> String {
+fn progress_line(watch: &ProgressCounters, estimate: &mut Estimate, seeds: u64, jobs: usize, passed: f64) -> String {
     let (at, end) = watch.time_ms();
-    let time = format!("{} of {} s", at / 1_000, end / 1_000);
+    let time = format!("{:.1} of {} s", at as f64 / 1e3, end / 1_000);
     let done = watch.done();
     let broken = watch.broken();
     if done >= seeds {
@@ -130,17 +168,19 @@ fn progress_line(watch: &ProgressCounters, seeds: u64, jobs: usize, passed: f64)
         };
         return format!("{what}: {time}");
     }
+    let pace = pace(watch.past_ms(), passed);
+    if done == 0 {
+        // No seed has shown yet what a whole run costs.
+        let fraction = watch.past_ms() as f64 / end.max(1) as f64 / seeds as f64;
+        let count = if seeds == 1 { String::new() } else { format!("0/{seeds} seeds, ") };
+        return format!("{count}{time}, {pace}, {}", estimate.update(fraction.min(1.0), passed));
+    }
     let bad =
         if broken == 0 { String::new() } else { format!(", {}", progress::red(&format!("{broken} broke a promise"))) };
     // Only one of the parallel runs reports its position. Assume that the others are equally far.
     let under_way = u64::try_from(jobs).unwrap_or(1).clamp(1, (seeds - done).max(1)) as f64;
     let runs = done as f64 + under_way * at as f64 / end.max(1) as f64;
-    let left = format!("{}, {}", pace(watch.past_ms(), passed), format_remaining(runs / seeds as f64, passed));
-    if seeds == 1 {
-        format!("{time}, {left}")
-    } else {
-        format!("{done}/{seeds} seeds{bad}, the latest at {time}, {left}")
-    }
+    format!("{done}/{seeds} seeds{bad}, {time}, {pace}, {}", format_remaining(runs / seeds as f64, passed))
 }
 
 /// Formats the speed of simulating `past_ms` virtual milliseconds in `passed` real seconds.
@@ -151,6 +191,9 @@ pub(super) fn pace(past_ms: u64, passed: f64) -> String {
 
 /// Formats a multiple of real time. Small values keep a decimal, since large clusters run slower than real time.
 pub(super) fn speed(times: f64) -> String {
+    if (0.005..0.05).contains(&times) {
+        return format!("{times:.2} x");
+    }
     if (0.05..9.95).contains(&times) { format!("{times:.1} x") } else { format!("{times:.0} x") }
 }
 
@@ -164,7 +207,7 @@ pub(super) fn format_remaining(share: f64, passed: f64) -> String {
 }
 
 /// Runs the seeds and writes a report. It checks that the folder is writable before running anything.
-fn run_with_report(options: &RunOptions, folder: &Path) -> Result<Vec<Outcome>, Failure> {
+fn run_with_report(options: &RunOptions, watch: &ProgressCounters, folder: &Path) -> Result<Vec<Outcome>, Failure> {
     let cannot = |what: &Path, e: std::io::Error| {
         let remedy = "give --report a folder that is writable or can be created";
         Failure::usage(format!("--report: cannot write {}: {e}", what.display()), remedy)
@@ -172,14 +215,14 @@ fn run_with_report(options: &RunOptions, folder: &Path) -> Result<Vec<Outcome>, 
     std::fs::create_dir_all(folder).map_err(|e| cannot(folder, e))?;
     let page = folder.join("report.html");
     let document = folder.join("report.json");
-    // Truncate an earlier report, so that it is not mistaken for this one if the run is interrupted.
+    // Truncate an earlier report, so that it is not mistaken for this one if the process is killed.
     for file in [&page, &document] {
         std::fs::write(file, "").map_err(|e| cannot(file, e))?;
     }
-    let (outcomes, report) = run_with_progress(options, |watch| dunlin_sim::cli::run_reported(options, watch))?;
+    let (outcomes, report) = run_with_progress(options, watch, dunlin_sim::cli::run_reported)?;
     std::fs::write(&page, report.html).map_err(|e| cannot(&page, e))?;
     std::fs::write(&document, report.json).map_err(|e| cannot(&document, e))?;
-    eprintln!("report: {}", page.display());
+    progress::print_note(&format!("report: {}", page.display()));
     Ok(outcomes)
 }
 
@@ -207,10 +250,10 @@ fn list(json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_outcomes(outcomes: &[Outcome], json: bool) -> CommandResult {
-    if json {
+fn print_outcomes(outcomes: &[Outcome], options: &RunOptions) -> CommandResult {
+    if options.json {
         match outcomes {
-            [one] => render::json(one)?,
+            [one] if options.count_seeds() == 1 => render::json(one)?,
             many => render::json(&many)?,
         }
     } else {
@@ -251,6 +294,9 @@ pub(super) fn summary(outcome: &Outcome) -> String {
     if outcome.unready > 0 {
         text.push_str(&format!("; {} replicas not ready at the end", outcome.unready));
     }
+    if let Some(interrupt) = outcome.describe_interrupt() {
+        text.push_str(&format!("\n  INCOMPLETE: {interrupt}"));
+    }
     for load in &outcome.load {
         text.push_str(&format!("\n  {load}"));
     }
@@ -268,6 +314,10 @@ mod tests {
         RunOptions { scenario: "steady".to_owned(), nodes: Some(3), seeds, jobs: 1, json: false }
     }
 
+    fn first_line(watch: &ProgressCounters, seeds: u64, jobs: usize, passed: f64) -> String {
+        progress_line(watch, &mut Estimate::default(), seeds, jobs, passed)
+    }
+
     fn folder(name: &str) -> std::path::PathBuf {
         std::env::temp_dir().join(format!("dunlin-report-{}-{name}", std::process::id()))
     }
@@ -275,7 +325,8 @@ mod tests {
     #[test]
     fn report_writes_html_and_json_into_new_folder() {
         let folder = folder("made");
-        let outcomes = run_with_report(&options(1..=2), &folder.join("deep")).expect("it runs");
+        let outcomes =
+            run_with_report(&options(1..=2), &ProgressCounters::default(), &folder.join("deep")).expect("it runs");
         let page = std::fs::read_to_string(folder.join("deep/report.html")).expect("a page");
         let document = std::fs::read_to_string(folder.join("deep/report.json")).expect("a document");
         std::fs::remove_dir_all(&folder).expect("cleanup");
@@ -289,7 +340,8 @@ mod tests {
     fn unwritable_report_folder_is_rejected_before_running() {
         let file = folder("file");
         std::fs::write(&file, "in the way").expect("a file");
-        let failure = run_with_report(&options(1..=u64::MAX), &file.join("below")).expect_err("a file is no folder");
+        let failure = run_with_report(&options(1..=u64::MAX), &ProgressCounters::default(), &file.join("below"))
+            .expect_err("a file is no folder");
         std::fs::remove_file(&file).expect("cleanup");
         assert_eq!(failure.kind, crate::failure::Kind::Usage);
         assert!(format!("{failure:?}").contains("below") && format!("{failure:?}").contains("--report"), "{failure:?}");
@@ -327,22 +379,18 @@ mod tests {
     #[test]
     fn progress_line_shows_seeds_or_virtual_time() {
         let watch = ProgressCounters::default();
-        assert_eq!(progress_line(&watch, 1, 1, 2.0), "0 of 0 s, 0 x real time, 0 %");
-        assert_eq!(progress_line(&watch, 100, 2, 2.0), "0/100 seeds, the latest at 0 of 0 s, 0 x real time, 0 %");
+        assert_eq!(first_line(&watch, 1, 1, 2.0), "0.0 of 0 s, 0 x real time, 0 %");
+        assert_eq!(first_line(&watch, 100, 2, 2.0), "0/100 seeds, 0.0 of 0 s, 0 x real time, 0 %");
         dunlin_sim::cli::run_watched(&options(1..=2), &watch).expect("it runs");
         assert!(watch.past_ms() > 0 && pace(90_000, 6.0) == "15 x real time", "{}", watch.past_ms());
-        let text = progress_line(&watch, 100, 1, 6.0);
-        assert!(text.starts_with("2/100 seeds, the latest at ") && text.ends_with(" %, 194 s left"), "{text}");
+        let text = first_line(&watch, 100, 1, 6.0);
+        assert!(text.starts_with("2/100 seeds, 1500.0 of 1500 s, ") && text.ends_with(" %, 194 s left"), "{text}");
         assert!(
-            progress_line(&watch, 2, 1, 2.0).starts_with("recording one of 2 seeds: "),
+            first_line(&watch, 2, 1, 2.0).starts_with("recording one of 2 seeds: "),
             "{}",
-            progress_line(&watch, 2, 1, 2.0)
+            first_line(&watch, 2, 1, 2.0)
         );
-        assert!(
-            progress_line(&watch, 1, 1, 2.0).starts_with("writing the report: "),
-            "{}",
-            progress_line(&watch, 1, 1, 2.0)
-        );
+        assert!(first_line(&watch, 1, 1, 2.0).starts_with("writing the report: "), "{}", first_line(&watch, 1, 1, 2.0));
     }
 
     #[test]
@@ -358,8 +406,22 @@ mod tests {
         std::fs::remove_file(&file).expect("cleanup");
         assert!(reported.is_ok() && watch.broken() > 2, "{}", watch.broken());
         for (seeds, what) in [(1, "tracing the cause: "), (2, "recording one of 2 seeds: ")] {
-            let text = progress_line(&watch, seeds, 1, 2.0);
+            let text = first_line(&watch, seeds, 1, 2.0);
             assert!(text.starts_with(what), "{text}");
         }
+    }
+
+    #[test]
+    fn interrupted_seed_is_marked_and_gets_no_trace_file() {
+        let options = options(1..=1);
+        let watch = ProgressCounters::default();
+        watch.interrupt();
+        let mut outcomes = dunlin_sim::cli::run_watched(&options, &watch).expect("it runs");
+        assert!(summary(&outcomes[0]).contains("INCOMPLETE: interrupted at 0.000 s"));
+
+        outcomes[0].violations.push(dunlin_sim::cli::Violation::default());
+        let traces = folder("traces");
+        trace::write_traces(&options, &outcomes, &traces).expect("nothing to write");
+        assert!(!traces.exists());
     }
 }

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use dunlin_sim::cli::{Outcome, Progress, RunOptions, Shrunk};
+use dunlin_sim::cli::{Outcome, Progress, ProgressCounters, RunOptions, Shrunk};
 use serde::Serialize;
 
 use crate::command::CommandResult;
@@ -16,7 +16,9 @@ const MAX_TRACES: usize = 10;
 
 /// Writes a trace for each run that broke a promise, and prints the commands to replay and shrink it.
 pub(in crate::command) fn write_traces(options: &RunOptions, outcomes: &[Outcome], dir: &Path) -> Result<(), Failure> {
-    for outcome in outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).take(MAX_TRACES) {
+    // A replay runs to the scenario's end, so it could never match the hash of an interrupted run.
+    let finished = outcomes.iter().filter(|outcome| !outcome.is_interrupted);
+    for outcome in finished.filter(|outcome| !outcome.violations.is_empty()).take(MAX_TRACES) {
         let text = dunlin_sim::cli::trace(options, outcome)
             .map_err(|e| Failure::usage(e, super::remedy(&options.scenario)))?;
         let file = dir.join(format!("{}-{}-{}.trace.yaml", outcome.scenario, outcome.nodes, outcome.seed));
@@ -53,7 +55,8 @@ struct ReplayRow<'a> {
 
 /// `dunlin sim replay`
 pub(in crate::command) fn replay(file: &str, json: bool) -> CommandResult {
-    let replayed = super::while_seeds_run(1, 1, |watch| dunlin_sim::cli::replay(file, watch))
+    let watch = ProgressCounters::default();
+    let replayed = super::while_seeds_run(1, 1, &watch, || dunlin_sim::cli::replay(file, &watch))
         .map_err(|e| Failure::usage(e, "dunlin sim replay NAME.trace.yaml"))?;
     if json {
         let recorded = &replayed.recorded;
