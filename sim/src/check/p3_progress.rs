@@ -23,7 +23,7 @@ fn wanted_at_end(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
 }
 
 /// The services and lost replicas that are still wanted at the end of a run. Cron runs have their own limit.
-pub(super) fn still_wanted(world: &World) -> Wanted {
+pub(crate) fn still_wanted(world: &World) -> Wanted {
     let services: BTreeMap<_, _> = wanted_at_end(world).into_iter().collect_map();
     let is_wanted = |replica: &&ReplicaKey| {
         services.get(&replica.service).is_some_and(|service| {

@@ -160,6 +160,9 @@ impl Outcome {
 
     /// Collects the outcome of a run that was stopped before its final checks.
     pub(crate) fn of_interrupted(mut world: World, wall_s: f64) -> Self {
+        // Without the failovers and outages that are under way, the figures would show only the quick ones.
+        let wanted = p3_progress::still_wanted(&world);
+        world.truth.close(world.now, &wanted);
         let outcome = Self { is_interrupted: true, ..Self::collect(&mut world, wall_s) };
         // The process is about to exit, and freeing gigabytes piece by piece would delay the report.
         std::mem::forget(world);

@@ -21,7 +21,7 @@ use crate::world::World;
 use crate::world::event::Event;
 use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
-use crate::world::queue::{Nanos, SECOND};
+use crate::world::queue::Nanos;
 
 /// The number of sent messages that are remembered, which covers a few seconds.
 const MAX_SENT: usize = 1 << 18;
@@ -42,10 +42,8 @@ pub(crate) fn find_causes(
     world.start_tracking(&scopes);
     let mut causes = Vec::new();
     for scope in &scopes {
-        while world.now < scope.at {
-            let before = world.now;
-            world.advance((scope.at - before).min(SECOND));
-            watch.advance(before, world.now);
+        if world.now < scope.at && !world.advance_watched(scope.at, watch) {
+            break;
         }
         causes.extend(world.causes_of(scope));
     }
