@@ -33,6 +33,12 @@ impl Gossip {
         self.membership.generation_of(node)
     }
 
+    /// The number of members that were heard of and are now suspect.
+    #[must_use]
+    pub fn count_suspects(&self) -> usize {
+        self.membership.count_suspects()
+    }
+
     /// The number of nodes in the roster that were not removed, including this one.
     #[must_use]
     pub fn roster_size(&self) -> usize {

@@ -52,6 +52,9 @@ use crate::time::{Duration, Instant};
 /// The number of random draws before `pick_random` falls back to scanning all members.
 const RANDOM_DRAWS: usize = 16;
 
+/// With more suspects than this, many hosts have failed together.
+const MANY_SUSPECTS: usize = 16;
+
 /// The incarnation that marks a down member as having left. No live member reaches it.
 const LEFT: u16 = u16::MAX;
 
@@ -102,6 +105,8 @@ pub(crate) struct Membership {
     rumours: Rumours,
     probe_order: ProbeOrder,
     probe_number: u8,
+    /// How many more retries of lost members do not slow down.
+    quick_retries: u8,
     /// The current probe.
     probe: Option<Probe>,
     /// The previous probe, if it failed without enough nacks. The missing nacks may still arrive.
@@ -164,6 +169,7 @@ impl Membership {
             rumours: Rumours::default(),
             probe_order: ProbeOrder::default(),
             probe_number: 0,
+            quick_retries: 0,
             probe: None,
             unproven: None,
             health: Health::default(),
@@ -332,6 +338,14 @@ impl Membership {
     /// The number of live members, including this node.
     pub(crate) fn alive(&self) -> usize {
         self.alive + 1
+    }
+
+    pub(crate) fn count_suspects(&self) -> usize {
+        self.suspicions.len()
+    }
+
+    fn has_many_suspects(&self) -> bool {
+        self.suspicions.len() > MANY_SUSPECTS
     }
 
     /// The newest known generation of a node.

@@ -2,75 +2,71 @@
 //!
 //! As in memberlist's `TransmitLimitedQueue`, the least sent go first, then the newest, each a limited number of times.
 //! An entry is only a short id, at most one per member. The state is read from the member table when a packet is built,
-//! so it is never stale. The queue is a sorted list rather than a tree, because in a burst every packet takes dozens of
-//! entries.
+//! so it is never stale. There is one list for each send count, so a packet costs only the entries that it takes.
 
 use alloc::vec::Vec;
-
-/// An entry's sort key: how often it was sent, then newest first.
-type SortKey = (u8, u32);
 
 /// The queue of members to gossip about.
 #[derive(Debug, Default)]
 pub(super) struct Rumours {
-    /// The entries, with the next to send first.
-    order: Vec<(SortKey, u64)>,
-    added: u32,
+    /// The entries by send count. The next to send is the last of its list.
+    by_count: Vec<Vec<u64>>,
+    len: usize,
 }
 
 impl Rumours {
-    pub(super) fn is_empty(&self) -> bool {
-        self.order.is_empty()
+    pub(super) const fn len(&self) -> usize {
+        self.len
     }
 
-    fn find(&self, short: u64) -> Option<usize> {
-        self.order.iter().position(|(_, known)| *known == short)
+    pub(super) const fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     pub(super) fn contains(&self, short: u64) -> bool {
-        self.find(short).is_some()
+        self.by_count.iter().any(|list| list.contains(&short))
     }
 
     /// Queues a member, resetting its send count if it is already queued.
     pub(super) fn add(&mut self, short: u64) {
         self.remove(short);
-        self.added = self.added.wrapping_add(1);
-        let rumour = ((0, u32::MAX - self.added), short);
-        let at = self.order.partition_point(|other| *other < rumour);
-        self.order.insert(at, rumour);
+        self.push(short, 0);
+    }
+
+    fn push(&mut self, short: u64, sent: u8) {
+        let sent = usize::from(sent);
+        if self.by_count.len() <= sent {
+            self.by_count.resize_with(sent + 1, Vec::new);
+        }
+        self.by_count[sent].push(short);
+        self.len += 1;
     }
 
     pub(super) fn remove(&mut self, short: u64) {
-        if let Some(at) = self.find(short) {
-            self.order.remove(at);
+        for list in &mut self.by_count {
+            if let Some(at) = list.iter().rposition(|known| *known == short) {
+                list.remove(at);
+                self.len -= 1;
+                return;
+            }
         }
     }
 
     /// Takes up to `most` entries with their send counts. An entry that has been sent `times` times is dropped.
     pub(super) fn draw(&mut self, most: usize, times: u8, names: &mut Vec<(u64, u8)>) {
-        let rest = self.order.split_off(most.min(self.order.len()));
         names.clear();
-        names.extend(self.order.iter().map(|((sent, _), short)| (*short, *sent)));
-        self.order.retain_mut(|((sent, _), _)| {
-            *sent += 1;
-            *sent < times
-        });
-        if !rest.is_empty() {
-            self.merge(&rest);
+        for (list, sent) in self.by_count.iter_mut().zip(0..) {
+            let kept = list.len().saturating_sub(most - names.len());
+            names.extend(list.drain(kept..).rev().map(|short| (short, sent)));
         }
-    }
+        self.len -= names.len();
 
-    /// Merges the sorted entries of `rest` into the sorted queue.
-    fn merge(&mut self, mut rest: &[(SortKey, u64)]) {
-        let others = core::mem::take(&mut self.order);
-        self.order.reserve(others.len() + rest.len());
-        for rumour in others {
-            let (before, behind) = rest.split_at(rest.partition_point(|other| *other < rumour));
-            self.order.extend_from_slice(before);
-            self.order.push(rumour);
-            rest = behind;
+        for (short, sent) in names.iter().rev().filter(|(_, sent)| sent + 1 < times) {
+            self.push(*short, sent + 1);
         }
-        self.order.extend_from_slice(rest);
+        if self.is_empty() {
+            self.by_count.clear();
+        }
     }
 }
 
@@ -105,13 +101,16 @@ mod tests {
         let mut rumours = Rumours::default();
         let mut names = Vec::new();
         let mut rng = Seed(1).rng();
-        let mut oracle: BTreeMap<u64, SortKey> = BTreeMap::new();
+        // Each entry has its send count, and an age that is lowest for the last one to reach that count.
+        let mut oracle: BTreeMap<u64, (u8, u32)> = BTreeMap::new();
+        let mut age = u32::MAX;
         for _ in 0..3_000 {
             let short = rng.below(60);
             match rng.below(4) {
                 0 => {
                     rumours.add(short);
-                    oracle.insert(short, (0, u32::MAX - rumours.added));
+                    age -= 1;
+                    oracle.insert(short, (0, age));
                 }
                 1 => {
                     rumours.remove(short);
@@ -119,11 +118,12 @@ mod tests {
                 }
                 _ => {
                     rumours.draw(9, TIMES, &mut names);
-                    let mut next: Vec<(SortKey, u64)> = oracle.iter().map(|(short, place)| (*place, *short)).collect();
+                    let mut next: Vec<_> = oracle.iter().map(|(short, place)| (*place, *short)).collect();
                     next.sort_unstable();
                     next.truncate(9);
                     assert!(names.iter().copied().eq(next.iter().map(|((sent, _), short)| (*short, *sent))));
-                    for ((sent, age), short) in next {
+                    for ((sent, _), short) in next.into_iter().rev() {
+                        age -= 1;
                         oracle.insert(short, (sent + 1, age));
                     }
                     oracle.retain(|_, (sent, _)| *sent < TIMES);

@@ -18,6 +18,8 @@ use crate::time::Instant;
 /// Bytes that the engine's envelope adds to a packet, excluding riders.
 const TRAILER: usize = 32;
 const SWIM_PACKET: usize = MAX_PACKET - TRAILER;
+/// About this many rumours fill a packet.
+pub(super) const RUMOURS_PER_PACKET: usize = SWIM_PACKET / MAX_UPDATE;
 /// The number of members that receive each round of gossip.
 const FANOUT: usize = 5;
 /// The most lost members (down or left) that a node considers for the view that it sends to a peer.
@@ -270,7 +272,9 @@ impl Membership {
     pub(super) fn send_to(&mut self, peer: Peer, boot: Option<Boot>, message: Message) {
         let start = self.outbox.bytes.len();
         self.put_header(boot, message);
-        if message.carries_rumours() {
+        // A rumour is sent only a few times. Pings of many dead hosts would use those up.
+        let is_wasted = peer.state != MemberState::Alive && self.alive > 0 && self.has_many_suspects();
+        if message.carries_rumours() && !is_wasted {
             self.put_rumours(start);
         } else if message == Message::Feed {
             self.put_view(start, peer.node.short());

@@ -18,6 +18,8 @@ const RECHECKED: usize = 3;
 const ENOUGH_TRIES: usize = 16;
 /// The largest factor by which retries slow down. It is capped because no other node may have lost the member.
 const MAX_RETRY_FACTOR: usize = 15;
+/// The retries that do not slow down after many members have returned. Some node always misses one of their rumours.
+const QUICK_RETRIES: u8 = 8;
 
 impl Membership {
     /// Runs the timers that are due.
@@ -251,6 +253,10 @@ impl Membership {
         if candidates.iter().any(Peer::is_awaited) {
             candidates.retain(Peer::is_awaited);
             pause /= 10;
+        } else if self.retry_factor() == 1 {
+            self.quick_retries = QUICK_RETRIES;
+        } else if self.quick_retries > 0 {
+            self.quick_retries -= 1;
         } else {
             pause = pause.saturating_mul(self.retry_factor());
         }

@@ -122,7 +122,12 @@ impl Timers {
             self.set(slot, Instant::MAX);
             return Some(Timer::Slot(slot));
         }
-        self.heap.pop().map(|entry| Timer::Due(entry.due))
+        let entry = self.heap.pop()?;
+        if self.heap.is_empty() {
+            // A large failure leaves room for thousands of timers.
+            self.heap.shrink_to_fit();
+        }
+        Some(Timer::Due(entry.due))
     }
 
     /// Postpones all timers by `by`.

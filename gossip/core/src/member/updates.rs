@@ -237,6 +237,16 @@ impl Membership {
             self.set_state(now, peer, MemberState::Down, MemberReason::Silence, false);
         } else {
             self.apply(now, down, MemberReason::Silence, true);
+            self.gossip_death(now);
+        }
+    }
+
+    /// Gossips a death at once, unless it is one of many. Those share a round of gossip, as long as its packets have
+    /// room for all rumours: a longer queue would delay the next suspicions.
+    fn gossip_death(&mut self, now: Instant) {
+        if self.has_many_suspects() && self.rumours.len() < super::swim::RUMOURS_PER_PACKET {
+            self.timers.set_if_earlier(Slot::Gossip, now + self.timing.gossip_period / 16);
+        } else {
             self.gossip();
         }
     }
@@ -339,7 +349,7 @@ impl Membership {
                 let id = SwimId { short, boot };
                 let down = Update { id, incarnation: peer.incarnation, status: Status::Down };
                 self.apply(now, down, MemberReason::Refusal, true);
-                self.gossip();
+                self.gossip_death(now);
             }
             None => self.set_state(now, peer, MemberState::Down, MemberReason::Refusal, false),
         }
