@@ -1,7 +1,8 @@
 //! A shortcut for a node that is not among the first on any ladder, which is the usual case in a large cluster.
 //!
 //! Once [`K`] nodes with room for all waiting replicas rank before this node, the remaining nodes need not be examined
-//! or indexed. The result always equals that of the full plan.
+//! or indexed. A larger batch fits on no single node, but it can fill only a few: it needs that many more nodes before
+//! this one. The result always equals that of the full plan.
 
 use alloc::vec::Vec;
 
@@ -17,6 +18,8 @@ use super::{K, Plan, WaitingReplica};
 
 /// The initial capacity of the list of other nodes. About this many are examined, and growing in steps costs more.
 const EXPECTED_NODES: usize = 16 * K;
+/// A node counts if it has room for this many replicas of a batch, whichever they are.
+const PER_NODE: usize = 8;
 
 /// The plan for new replicas (not `old` in [`plan`](super::plan)), if this node is certainly not among the first [`K`]
 /// for any of them. None if it may be among them, or if placement depends on more than room and eligibility. `others`
@@ -27,10 +30,10 @@ pub fn bystander_plan<'a>(
     waiting: &[WaitingReplica<'_>],
     avoided: &AntiAffinities,
 ) -> Option<Plan> {
-    let all = waiting.iter().fold(Room::default(), |sum, w| sum.plus(&Room::needed(w.spec)));
+    let room = room_for_any(waiting);
     let mut roomy = Vec::with_capacity(EXPECTED_NODES);
     let mut plan = Plan::default();
-    for w in waiting {
+    for (placed, w) in waiting.iter().enumerate() {
         if !is_plain(w, avoided) {
             return None;
         }
@@ -39,9 +42,9 @@ pub fn bystander_plan<'a>(
         let my_rank = rank_of(mine, me.weight);
         let mut before = 0;
         let mut at = 0;
-        while before < K {
+        while before < K + placed / PER_NODE {
             if at == roomy.len() {
-                roomy.push(others.find_map(|other| other.room.holds(&all).then(|| NodeWithRoom::of(&other)))?);
+                roomy.push(others.find_map(|other| other.room.holds(&room).then(|| NodeWithRoom::of(&other)))?);
             }
             let other = roomy.get(at)?;
             let hash = pair_hash(replica, other.hash);
@@ -55,7 +58,20 @@ pub fn bystander_plan<'a>(
     Some(plan)
 }
 
-/// A node with room for all waiting replicas, reduced to the fields needed for replicas that pass `is_plain`. Many are
+/// Enough room for any [`PER_NODE`] of these replicas.
+fn room_for_any(waiting: &[WaitingReplica<'_>]) -> Room {
+    let needs = waiting.iter().map(|w| Room::needed(w.spec));
+    if waiting.len() <= PER_NODE {
+        return needs.fold(Room::default(), |sum, need| sum.plus(&need));
+    }
+    let largest = needs.fold(Room::default(), |largest, need| Room {
+        base: largest.base.max_each(&need.base),
+        further: largest.further.max_each(&need.further),
+    });
+    (0..PER_NODE).fold(Room::default(), |sum, _| sum.plus(&largest))
+}
+
+/// A node with enough room, reduced to the fields needed for replicas that pass `is_plain`. Many are
 /// kept at once, and a whole candidate is large.
 struct NodeWithRoom<'a> {
     node: NodeId,
@@ -80,7 +96,7 @@ impl<'a> NodeWithRoom<'a> {
     }
 }
 
-/// True if any eligible node with room for all waiting replicas can take this one, whatever the plan assigned before.
+/// True if any eligible node with enough room can take this one, whatever the plan assigned before.
 fn is_plain(waiting: &WaitingReplica<'_>, avoided: &AntiAffinities) -> bool {
     let spec = waiting.spec;
     let replica = waiting.replica;

@@ -458,3 +458,30 @@ fn bystander_plan_matches_full_plan_and_applies_to_many_nodes() {
     }
     assert!(known > 80 && unfit > 20, "{known}, {unfit}");
 }
+
+#[test]
+fn bystander_plan_matches_full_plan_when_a_large_batch_fills_nodes() {
+    let mut big = spec();
+    let mut small = spec();
+    big.reservation = Resources { cpu_milli: 500, memory_bytes: 1 << 20 };
+    small.reservation = Resources { cpu_milli: 480, memory_bytes: 2 << 20 };
+    let replicas: Vec<_> = (1..=512).map(replica).collect();
+    let waiting = |(replica, spec)| WaitingReplica { replica, spec, refused_by: &[] };
+    let waiting: Vec<_> = replicas.iter().zip([&big, &small].into_iter().cycle()).map(waiting).collect();
+
+    // This node ranks behind 64 others, each with room for exactly eight replicas.
+    let hosts = hosts(65);
+    let mut nodes: Vec<_> = hosts.iter().map(|host| Candidate { weight: 1 << 20, ..host.candidate() }).collect();
+    nodes[0].weight = 1;
+    let me = nodes[0];
+    let short = |count: usize| bystander_plan(&me, nodes.iter().copied(), &waiting[..count], &AntiAffinities::NONE);
+    let full = |count: usize| plan_all(me.node, &waiting[..count], PlanInput::of(&nodes), |_| false);
+
+    // More than 7 * 64 replicas fill some nodes, however they spread.
+    for count in [9, 100, 456] {
+        assert_eq!(short(count), Some(full(count)), "{count} replicas");
+    }
+    assert_eq!(short(457), None, "456 replicas could fill all but seven of the others");
+    assert!(full(512).places.iter().flatten().any(|place| *place < K), "full nodes leave the ladder");
+    assert_eq!(short(512), None);
+}

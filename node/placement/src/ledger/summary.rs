@@ -34,7 +34,9 @@ impl NodeSummary {
             all: candidate.header.allocatable,
             has_devices: !candidate.units.is_empty(),
             has_replicas: !candidate.services.is_empty(),
-            has_stopping: candidate.after_stops != (candidate.room, candidate.units),
+            // `==` on slices calls `memcmp`, which is very slow on the dangling pointer of an empty one.
+            has_stopping: candidate.after_stops.0 != candidate.room
+                || candidate.after_stops.1.iter().ne(candidate.units),
         }
     }
 
