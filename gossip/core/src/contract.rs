@@ -31,17 +31,23 @@ pub struct PersistSeq(pub u64);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PersistOp {
     /// Write a record under its slot (a slot names one sibling of one register; see `Record::slot`).
-    Put {
-        /// The slot to write.
-        slot: Vec<u8>,
-        /// The record's bytes.
-        bytes: Arc<[u8]>,
-    },
+    Put(Record),
     /// Delete the record in a slot.
     Delete {
         /// The slot to delete.
         slot: Vec<u8>,
     },
+}
+
+impl PersistOp {
+    /// The slot that changes.
+    #[must_use]
+    pub fn slot(&self) -> Vec<u8> {
+        match self {
+            Self::Put(record) => record.slot(),
+            Self::Delete { slot } => slot.clone(),
+        }
+    }
 }
 
 /// An input from the shell to the engine.

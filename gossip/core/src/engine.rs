@@ -239,7 +239,7 @@ impl Gossip {
             ring_changed: true,
             rotating: false,
             ack_links: AckLinks::default(),
-            unheard: Unheard::new(now, timing.first_contact),
+            unheard: Unheard::new(me, now, timing.first_contact),
             hop: Duration::from_millis(50),
             pushed: BTreeMap::new(),
             downtime: Downtime::new(downtime, now),
@@ -404,7 +404,7 @@ impl Gossip {
             // previous boot's records must not delete them.
             Origin::Own(_) => {
                 let slot = record.slot();
-                let is_there = |op: &PersistOp| matches!(op, PersistOp::Put { slot: s, .. } if *s == slot);
+                let is_there = |op: &PersistOp| matches!(op, PersistOp::Put(put) if put.slot() == slot);
                 let rest = persist.into_iter().filter(|op| !is_there(op) && !self.is_slot_pending(op));
                 self.persist_soon(rest.collect(), self.now);
             }

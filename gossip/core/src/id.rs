@@ -9,6 +9,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::canary::{Bug, planted};
+use crate::paged::PageKey;
 
 /// A node's stable identity: the first 16 bytes of the SHA-256 of its public key (subject public key info).
 ///
@@ -19,7 +20,7 @@ pub struct NodeId(pub [u8; 16]);
 impl Ord for NodeId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.0.cmp(&other.0)
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
     }
 }
 
@@ -28,11 +29,12 @@ impl PartialOrd for NodeId {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
+}
 
-    // Same order as `cmp`. Searches call this for many ids in a row, and comparing integers needs no branch.
+impl PageKey for NodeId {
     #[inline]
-    fn le(&self, other: &Self) -> bool {
-        u128::from_be_bytes(self.0) <= u128::from_be_bytes(other.0)
+    fn coordinate(&self) -> u64 {
+        self.short()
     }
 }
 

@@ -30,7 +30,6 @@ pub mod model;
 pub mod paged;
 pub mod renewal;
 pub mod rng;
-mod search;
 pub mod small_map;
 mod spread;
 pub mod state;

@@ -7,15 +7,21 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::borrow::Borrow;
+use core::cmp::Ordering;
 use core::fmt;
 use core::slice;
-
-use crate::search::count_first;
 
 /// Most entries in one page.
 const PAGE: usize = 64;
 /// A page's capacity grows by this many entries. Doubling would leave pages half empty once inserts become rare.
 const STEP: usize = 8;
+
+/// A key whose place in a page can be estimated. A page is rarely in the CPU cache, so a search that starts at the
+/// estimate waits for memory less often than a binary search.
+pub trait PageKey: Ord {
+    /// A number that should grow evenly with the key. It affects only the speed of a search.
+    fn coordinate(&self) -> u64;
+}
 
 /// An ordered map whose clones share pages.
 #[derive(Clone)]
@@ -74,7 +80,7 @@ impl<K, V> PagedMap<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for PagedMap<K, V> {
+impl<K: PageKey + Clone, V: Clone> FromIterator<(K, V)> for PagedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
         for (key, value) in entries {
@@ -93,24 +99,38 @@ impl<'a, K, V> IntoIterator for &'a PagedMap<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
+impl<K: PageKey + Clone, V: Clone> PagedMap<K, V> {
     /// Returns the page where a key is or would be, and its index in that page.
-    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> (usize, Result<usize, usize>)
+    fn find<Q: PageKey + ?Sized>(&self, key: &Q) -> (usize, Result<usize, usize>)
     where
         K: Borrow<Q>,
     {
         // Keys that sort before all others belong to the first page.
         let others = self.firsts.get(1..).unwrap_or_default();
-        let page = count_first(others, |first| first.borrow() <= key);
-        let entries = self.pages.get(page).map_or(&[][..], |entries| &entries[..]);
-        let behind = count_first(entries, |(other, _)| other.borrow() <= key);
-        let is_it = |place: &usize| entries.get(*place).is_some_and(|(other, _)| other.borrow() == key);
-        (page, behind.checked_sub(1).filter(is_it).ok_or(behind))
+        let page = others.partition_point(|first| first.borrow() <= key);
+        let Some(entries) = self.pages.get(page) else { return (page, Err(0)) };
+
+        let low = self.firsts[page].coordinate();
+        let high = others.get(page).unwrap_or_else(|| &entries[entries.len() - 1].0).coordinate();
+        let stride = (high.saturating_sub(low) / entries.len() as u64).max(1);
+        let estimate = usize::try_from(key.coordinate().saturating_sub(low) / stride).unwrap_or(usize::MAX);
+
+        let mut place = estimate.min(entries.len() - 1);
+        while place > 0 && entries[place].0.borrow() > key {
+            place -= 1;
+        }
+        loop {
+            match entries.get(place).map(|(other, _)| other.borrow().cmp(key)) {
+                Some(Ordering::Less) => place += 1,
+                Some(Ordering::Equal) => return (page, Ok(place)),
+                Some(Ordering::Greater) | None => return (page, Err(place)),
+            }
+        }
     }
 
     /// The value of a key.
     #[must_use]
-    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub fn get<Q: PageKey + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -119,7 +139,7 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
 
     /// The stored key and its value.
     #[must_use]
-    pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
+    pub fn get_key_value<Q: PageKey + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
@@ -129,7 +149,7 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
 
     /// True if the map contains the key.
     #[must_use]
-    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    pub fn contains_key<Q: PageKey + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
@@ -137,7 +157,7 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
     }
 
     /// A mutable reference to the value of a key. Copies the page if it is shared.
-    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    pub fn get_mut<Q: PageKey + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
@@ -218,7 +238,7 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
     }
 
     /// Removes an entry and returns its value.
-    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    pub fn remove<Q: PageKey + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
@@ -251,7 +271,7 @@ impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
     }
 
     /// Iterates in order over the entries whose keys are not less than `key`.
-    pub fn from<Q: Ord + ?Sized>(&self, key: &Q) -> Entries<'_, K, V>
+    pub fn from<Q: PageKey + ?Sized>(&self, key: &Q) -> Entries<'_, K, V>
     where
         K: Borrow<Q>,
     {
@@ -289,6 +309,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    impl PageKey for u16 {
+        fn coordinate(&self) -> u64 {
+            // The estimate is misleading on pages where this wraps around.
+            u64::from(*self % 150)
+        }
+    }
+
+    impl PageKey for u32 {
+        fn coordinate(&self) -> u64 {
+            u64::from(*self)
+        }
+    }
 
     fn check(map: &PagedMap<u16, u32>, oracle: &BTreeMap<u16, u32>) {
         assert!(map.iter().eq(oracle.iter()));

@@ -19,7 +19,8 @@ const MAX_EVENTS: usize = 512;
 /// The events that wait to be emitted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
-    events: Vec<Event>,
+    #[allow(clippy::vec_box, reason = "outputs are boxed anyway, and the list keeps its capacity")]
+    events: Vec<Box<Event>>,
     dropped: u64,
     /// Registers with different values that have not been checked for a losing write yet.
     contested: BTreeSet<RecordId>,
@@ -31,7 +32,7 @@ impl Log {
     /// Adds an event, or counts it as dropped if this call has too many.
     pub(crate) fn push(&mut self, event: Event) {
         if self.events.len() < MAX_EVENTS {
-            self.events.push(event);
+            self.events.push(Box::new(event));
         } else {
             self.dropped += 1;
         }
@@ -90,11 +91,11 @@ impl Log {
         }
         let dropped = core::mem::take(&mut self.dropped);
         if dropped > 0 {
-            self.events.push(Event::about_node(me, NodeEvent::EventsDropped { count: dropped }));
+            self.events.push(Box::new(Event::about_node(me, NodeEvent::EventsDropped { count: dropped })));
         }
         for mut event in self.events.drain(..) {
             event.at = wall;
-            out.push(Output::Event(Box::new(event)));
+            out.push(Output::Event(event));
         }
     }
 }

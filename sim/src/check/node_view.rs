@@ -27,7 +27,7 @@ pub(crate) fn state_hash(node: &Node) -> u64 {
 
 /// The resources that the claims of node `of` reserve, in this node's view.
 pub(crate) fn reserved(node: &Node, of: NodeId) -> Resources {
-    node.view().nodes().get(&of).map(|known| known.reserved.base).unwrap_or_default()
+    node.view().nodes().get(&of).map(|known| known.reserved().base).unwrap_or_default()
 }
 
 /// The reservations of node `of`, without the part that was learnt from usage. That part does not block placement.

@@ -1,4 +1,4 @@
-//! Carries out the core's commands about data, as the agent's `storage/copies` does, and lets workloads write.
+//! Carries out the core's commands about data, as the agent's `data/copies` does, and lets workloads write.
 //!
 //! Each command is a task that takes steps at random intervals. A step is atomic and durable at once.
 

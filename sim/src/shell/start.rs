@@ -363,7 +363,7 @@ impl Agent {
         for output in std::mem::take(&mut self.out.list) {
             match output {
                 Output::Gossip(GossipOutput::Persist { seq, ops }) => {
-                    let put = |op| if let PersistOp::Put { bytes, .. } = op { Record::read(&bytes).ok() } else { None };
+                    let put = |op| if let PersistOp::Put(record) = op { Some(record) } else { None };
                     self.written.extend(ops.into_iter().filter_map(put));
                     self.inbox.push_back(Input::Gossip(GossipInput::Persisted(seq)));
                 }

@@ -9,26 +9,27 @@ use std::sync::Arc;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{Boot, PersistOp, PersistSeq};
+use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::{Class, Kind, Record};
+use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
 use crate::world::queue::{MS, Nanos};
 use crate::world::store::Store;
 
 /// The pause before an agent retries a commit that found no room.
 pub(crate) const FULL_RETRY: Nanos = 2_000 * MS;
-/// The log is compacted when it has this many more entries than the map of compacted changes.
-const LOG: usize = 4_096;
 
 /// The durable contents of a disk. Disks with the same initial records share `base`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     base: Arc<BTreeMap<Vec<u8>, Record>>,
-    /// Recent writes, in order. Most are never read again, so they are merged into `changes` only now and then.
-    log: Vec<PersistOp>,
-    changes: BTreeMap<Vec<u8>, Option<Arc<[u8]>>>,
+    /// Writes of one-writer registers, by the hash of the slot; a later entry replaces an earlier one. They are nearly
+    /// all writes, and few are read again.
+    log: Vec<(u64, Option<Record>)>,
+    /// All other writes.
+    changes: BTreeMap<Vec<u8>, Option<Record>>,
     generation: Option<Generation>,
 }
 
@@ -44,26 +45,42 @@ impl Image {
     }
 
     fn apply(&mut self, op: PersistOp) {
-        self.log.push(op);
-        if self.log.len() > LOG + self.changes.len() {
+        if self.log.len() == self.log.capacity() {
             self.compact();
+            self.log.reserve_exact(self.log.len());
+        }
+        match op {
+            PersistOp::Put(record) if record.id().class == Class::OneWriter => {
+                self.log.push((record.position(), Some(record)));
+            }
+            PersistOp::Put(record) => {
+                self.changes.insert(record.slot(), Some(record));
+            }
+            PersistOp::Delete { slot } if is_one_writer(&slot) => self.log.push((hash64(&slot), None)),
+            PersistOp::Delete { slot } => {
+                self.changes.insert(slot, None);
+            }
         }
     }
 
+    /// Sorts the log, and keeps only the last write of each slot.
     fn compact(&mut self) {
-        for op in self.log.drain(..) {
-            match op {
-                PersistOp::Put { slot, bytes } => self.changes.insert(slot, Some(bytes)),
-                PersistOp::Delete { slot } => self.changes.insert(slot, None),
-            };
-        }
+        self.log.reverse();
+        self.log.sort_by_key(|(hash, _)| *hash);
+        self.log.dedup_by_key(|(hash, _)| *hash);
     }
 
+    /// The initial records that are left, and then the written ones, each in the order of their slots.
     fn records(&mut self) -> Vec<Record> {
         self.compact();
-        let kept = self.base.iter().filter(|(slot, _)| !self.changes.contains_key(*slot)).map(|(_, r)| r.clone());
-        let written = self.changes.values().flatten().filter_map(|bytes| Record::read(bytes).ok());
-        kept.chain(written).collect()
+        let is_logged = |record: &Record| self.log.binary_search_by_key(&record.position(), |(hash, _)| *hash).is_ok();
+        let kept = self.base.iter().filter(|(slot, record)| !self.changes.contains_key(*slot) && !is_logged(record));
+
+        let logged = self.log.iter().map(|(_, record)| record);
+        let mut written: Vec<&Record> = self.changes.values().chain(logged).flatten().collect();
+        written.sort_by_cached_key(|record| record.slot());
+        written.retain(|record| is_readable(record));
+        kept.map(|(_, record)| record).chain(written).cloned().collect()
     }
 
     /// True if the image holds exactly `base`, with no writes since.
@@ -71,17 +88,9 @@ impl Image {
         Arc::ptr_eq(&self.base, base) && self.log.is_empty() && self.changes.is_empty()
     }
 
-    /// True if the slot holds a record that is not a tombstone.
-    pub(crate) fn has(&self, slot: &[u8]) -> bool {
-        let is_value = |bytes: &Arc<[u8]>| Record::read(bytes).is_ok_and(|record| record.payload().is_some());
-        let logged = self.log.iter().rev().find_map(|op| match op {
-            PersistOp::Put { slot: at, bytes } => (at == slot).then_some(Some(bytes)),
-            PersistOp::Delete { slot: at } => (at == slot).then_some(None),
-        });
-        match logged.or_else(|| self.changes.get(slot).map(Option::as_ref)) {
-            Some(written) => written.is_some_and(is_value),
-            None => self.base.get(slot).is_some_and(|record| record.payload().is_some()),
-        }
+    /// True if the register has a record that is not a tombstone.
+    pub(crate) fn has(&self, id: &RecordId) -> bool {
+        self.siblings(&codec::encode(id)).iter().any(|record| record.payload().is_some())
     }
 
     /// The members of the cluster, according to this disk.
@@ -105,12 +114,18 @@ impl Image {
     }
 
     /// All records of a register, given its encoded id.
-    pub(crate) fn siblings(&mut self, register: &[u8]) -> Vec<Record> {
-        self.compact();
+    pub(crate) fn siblings(&self, register: &[u8]) -> Vec<Record> {
+        let position = hash64(register);
+        if is_one_writer(register)
+            && let Some((_, record)) = self.log.iter().rfind(|(hash, _)| *hash == position)
+        {
+            return record.clone().into_iter().filter(is_readable).collect();
+        }
+
         let of_register = |slot: &[u8]| slot.starts_with(register);
         let from = (std::ops::Bound::Included(register), std::ops::Bound::Unbounded);
         let written = self.changes.range::<[u8], _>(from).take_while(|(slot, _)| of_register(slot));
-        let written = written.filter_map(|(_, bytes)| Record::read(bytes.as_ref()?).ok());
+        let written = written.filter_map(|(_, record)| record.clone()).filter(is_readable);
         let kept = self.base.range::<[u8], _>(from).take_while(|(slot, _)| of_register(slot));
         let kept = kept.filter(|(slot, _)| !self.changes.contains_key(*slot)).map(|(_, record)| record.clone());
         written.chain(kept).collect()
@@ -120,13 +135,23 @@ impl Image {
     pub(crate) fn differs(&mut self, other: &mut Self) -> bool {
         self.compact();
         other.compact();
-        self.changes != other.changes
+        self.changes != other.changes || self.log != other.log
     }
 
     /// Makes the generation of the next boot higher than `newest`.
     pub(crate) fn raise_generation(&mut self, newest: Generation) {
         self.generation = self.generation.max(Some(newest));
     }
+}
+
+/// True if the record survives a restart. The agent parses what it reads, and skips a record that is invalid.
+fn is_readable(record: &Record) -> bool {
+    Record::read(record.bytes()).is_ok()
+}
+
+/// True for the slot of a one-writer register, which is its encoded id.
+fn is_one_writer(slot: &[u8]) -> bool {
+    slot.first() == Some(&(Class::OneWriter as u8))
 }
 
 type Commit = (PersistSeq, Vec<PersistOp>);
@@ -233,14 +258,26 @@ impl Disk {
 mod tests {
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::rng::Seed;
-    use dunlin_gossip::wire::{RecordId, Stamp};
+    use dunlin_gossip::wire::Stamp;
 
     use super::*;
 
     fn put(n: u8) -> PersistOp {
         let stamp = Stamp::Sequence { generation: Generation(1), sequence: 1 };
         let record = Record::write(RecordId::header(NodeId([n; 16])), stamp, Hlc(1), Some(b"x"));
-        PersistOp::Put { slot: record.slot(), bytes: record.bytes().clone() }
+        PersistOp::Put(record)
+    }
+
+    #[test]
+    fn last_write_of_a_slot_survives_compaction() {
+        let mut image = Image::default();
+        for n in 0..100 {
+            image.apply(put(n % 7));
+            image.apply(PersistOp::Delete { slot: put((n + 1) % 7).slot() });
+        }
+        assert!(image.has(&RecordId::header(NodeId([1; 16]))));
+        assert!(!image.has(&RecordId::header(NodeId([2; 16]))));
+        assert_eq!(image.records().into_iter().map(PersistOp::Put).collect::<Vec<_>>(), [0, 1, 3, 4, 5, 6].map(put));
     }
 
     #[test]

@@ -94,9 +94,7 @@ impl Downtime {
         self.persist_at = self.last + PERSIST_PERIOD.min(term / 8);
         self.is_stored = !self.counted.is_empty();
         let record = downtime_record(me, &self.counted);
-        let slot = record.slot();
-        let bytes = record.bytes().clone();
-        Some(if self.is_stored { PersistOp::Put { slot, bytes } } else { PersistOp::Delete { slot } })
+        Some(if self.is_stored { PersistOp::Put(record) } else { PersistOp::Delete { slot: record.slot() } })
     }
 
     /// Returns the list of overdue nodes to publish, if it changed.
@@ -297,7 +295,8 @@ mod tests {
         let longest = Duration::from_secs(60);
         let mut downtime = Downtime::new(AwayReport::default(), Instant::ZERO);
         downtime.count(Instant::from_millis(50_000), longest, &states);
-        let Some(PersistOp::Put { bytes, .. }) = downtime.persist_op(node(1), term) else { panic!("nothing is kept") };
+        let Some(PersistOp::Put(record)) = downtime.persist_op(node(1), term) else { panic!("nothing is kept") };
+        let bytes = record.bytes().clone();
         let key = "01".repeat(16);
         let other = "02".repeat(16);
         assert_eq!(crate::id::hex(&bytes), ["01012710", &key, "01000000011201", &other, "32"].concat());

@@ -433,7 +433,7 @@ impl Gossip {
         let dropped = all.records().filter(|record| !mine(record) && !record.is_roster_fact());
         let dropped = dropped.map(|record| PersistOp::Delete { slot: record.slot() });
         let marker = copy_marker(self.config.me);
-        let ops = dropped.chain([PersistOp::Put { slot: marker.slot(), bytes: marker.bytes().clone() }]).collect();
+        let ops = dropped.chain([PersistOp::Put(marker)]).collect();
         let seq = self.persist(ops, out);
         self.waiting.push_back((seq, AfterPersist::Dropped(newest)));
         self.disk_wiped = true;

@@ -94,7 +94,7 @@ impl Gossip {
         let text = "this node's full copy was stale; copying again from a peer with newer state";
         Self::notice(NoticeLevel::Info, text.into(), out);
         let marker = copy_marker(self.config.me);
-        let mark = PersistOp::Put { slot: marker.slot(), bytes: marker.bytes().clone() };
+        let mark = PersistOp::Put(marker);
         self.persist_soon(Vec::from([mark]), self.now);
         self.needs_copy = true;
         self.state.begin_first_copy();

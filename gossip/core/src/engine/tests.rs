@@ -306,8 +306,8 @@ impl World {
                     let host = self.hosts.get_mut(&n).expect("a host");
                     for op in ops {
                         match op {
-                            PersistOp::Put { slot, bytes } => {
-                                host.disk.insert(slot, bytes);
+                            PersistOp::Put(put) => {
+                                host.disk.insert(put.slot(), put.bytes().clone());
                             }
                             PersistOp::Delete { slot } => {
                                 host.disk.remove(&slot);

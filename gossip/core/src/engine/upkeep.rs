@@ -51,8 +51,9 @@ pub(super) struct Unheard {
 }
 
 impl Unheard {
-    pub(super) fn new(now: Instant, first_contact: Duration) -> Self {
-        Self { round_at: None, last: NodeId([0; 16]), round: 0, ask_at: now + first_contact / 2 }
+    /// Each node starts after its own id. If all dialled the same member, it would return with a link to every node.
+    pub(super) fn new(me: NodeId, now: Instant, first_contact: Duration) -> Self {
+        Self { round_at: None, last: me, round: 0, ask_at: now + first_contact / 2 }
     }
 }
 

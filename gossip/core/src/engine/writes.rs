@@ -325,9 +325,8 @@ impl Gossip {
         // Flush earlier merges first, which also keeps their pending acknowledgements in order.
         self.flush_persist(out);
         out.cost += 5 * records.len() as u64;
-        let put = |record: &Record| PersistOp::Put { slot: record.slot(), bytes: record.bytes().clone() };
         let journaled = |r: &&Record| r.id().kind != Kind::ALLOCATION || !planted(Bug::ClaimsUnjournaled);
-        let ops = records.iter().filter(journaled).map(put).collect();
+        let ops = records.iter().filter(journaled).cloned().map(PersistOp::Put).collect();
         let seq = self.persist(ops, out);
         for record in records.iter().filter(|_| planted(Bug::ToldBeforeDisk)) {
             self.merge_record(Wall(0), record.clone(), Origin::Own(hlc), out);
@@ -338,8 +337,8 @@ impl Gossip {
 
     /// True if a pending write of this node targets the same slot as `op`.
     pub(super) fn is_slot_pending(&self, op: &PersistOp) -> bool {
-        let (PersistOp::Put { slot, .. } | PersistOp::Delete { slot }) = op;
-        self.pending_own_records().any(|own| own.slot() == *slot)
+        let slot = op.slot();
+        self.pending_own_records().any(|own| own.slot() == slot)
     }
 
     /// This node's records that are being persisted.
@@ -442,7 +441,7 @@ impl Gossip {
         self.waiting.clear();
         Self::notice(NoticeLevel::Error, format!("the disk failed: {why}"), out);
         out.event(GossipEvent::Fatal(
-            "the disk failed, so this node cannot accept writes or claim replicas: ".to_string() + why,
+            "the disk failed, so this node cannot accept writes or start replicas: ".to_string() + why,
         ));
     }
 }

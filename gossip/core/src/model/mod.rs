@@ -40,6 +40,7 @@ mod roster;
 mod sealed;
 mod service;
 mod shipment;
+mod short_text;
 mod stopped;
 mod succession;
 mod update;

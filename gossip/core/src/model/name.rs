@@ -4,12 +4,13 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use core::cmp::Ordering;
 use core::fmt;
-use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
+use super::short_text::ShortText;
 use crate::id::NodeId;
 use crate::limits::MAX_NAME;
+use crate::paged::PageKey;
 
 /// Why a text is not a valid name. The message states the rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,33 +52,8 @@ fn check(text: &str) -> Result<(), NameError> {
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Eq, Serialize, Deserialize)]
-        pub struct $type(Arc<str>);
-
-        // Most compared names are clones that share their text, so compare the pointers first.
-        impl PartialEq for $type {
-            fn eq(&self, other: &Self) -> bool {
-                Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
-            }
-        }
-
-        impl Hash for $type {
-            fn hash<H: Hasher>(&self, state: &mut H) {
-                self.0.hash(state);
-            }
-        }
-
-        impl PartialOrd for $type {
-            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-                Some(self.cmp(other))
-            }
-        }
-
-        impl Ord for $type {
-            fn cmp(&self, other: &Self) -> Ordering {
-                if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
-            }
-        }
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub struct $type(ShortText);
 
         impl $type {
             /// Validates a text and creates a name from it.
@@ -85,25 +61,25 @@ macro_rules! name {
             /// # Errors
             /// [`NameError`] says what is wrong with the text.
             pub fn new(text: &str) -> Result<Self, NameError> {
-                check(text).map(|()| Self(Arc::from(text)))
+                check(text).map(|()| Self(ShortText::new(text)))
             }
 
             /// The name as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
-                &self.0
+                self.0.as_str()
             }
         }
 
         impl fmt::Display for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
+                f.write_str(self.as_str())
             }
         }
 
         impl fmt::Debug for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
+                f.write_str(self.as_str())
             }
         }
     };
@@ -167,7 +143,7 @@ impl ServiceKey {
     /// A key that sorts before all services of a stack and names none of them. Use it as a range bound.
     #[must_use]
     pub fn before_all(stack: &StackName) -> Self {
-        Self { stack: stack.clone(), service: ServiceName(Arc::from("")) }
+        Self { stack: stack.clone(), service: ServiceName(ShortText::new("")) }
     }
 }
 
@@ -194,6 +170,17 @@ pub enum Slot {
     Run(u64, u32),
 }
 
+impl PageKey for Slot {
+    #[inline]
+    fn coordinate(&self) -> u64 {
+        match *self {
+            Self::Number(number) => number.into(),
+            Self::Node(node) => node.short(),
+            Self::Run(due, number) => due << 32 | u64::from(number),
+        }
+    }
+}
+
 impl fmt::Display for Slot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -205,7 +192,7 @@ impl fmt::Display for Slot {
 }
 
 /// `stack/service.slot`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaKey {
     /// The service.
     pub service: ServiceKey,
@@ -224,6 +211,21 @@ impl ReplicaKey {
             None => Slot::Number(slot.parse().ok()?),
         };
         Some(Self { service: ServiceKey::parse(service)?, slot })
+    }
+}
+
+impl Ord for ReplicaKey {
+    /// Orders by service and slot. Most compared keys have the same service, and testing for equality is cheaper.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        if self.service == other.service { self.slot.cmp(&other.slot) } else { self.service.cmp(&other.service) }
+    }
+}
+
+impl PartialOrd for ReplicaKey {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -101,6 +101,11 @@ impl RateLimiter {
 
     /// Charges another node's record. On `Err`, do not forward it. The error says whether to report the limit.
     pub(crate) fn forward(&mut self, now: Instant, origin: NodeId, bytes: usize) -> Result<(), bool> {
+        // Most origins of a burst recover within a millisecond, so the list need not grow with the cluster.
+        if self.others.len() == self.others.capacity() {
+            self.others.retain(|(_, allowance)| allowance.used_up_to > now);
+            self.others.reserve(self.others.len());
+        }
         let found = self.others.binary_search_by_key(&origin, |(node, _)| *node);
         let (Ok(at) | Err(at)) = found;
         if found.is_err() {

@@ -4,6 +4,7 @@
 use core::borrow::Borrow;
 use core::cmp::Ordering;
 
+use crate::paged::PageKey;
 use crate::wire::{Record, RecordId};
 
 /// The visible record of a register, or a tombstone if it has no value. Entries are ordered by the register's id.
@@ -71,9 +72,16 @@ impl<'a> Borrow<dyn IndexKey + 'a> for Entry {
     }
 }
 
-/// `a <= b`. Searches call this for many entries in a row, and it rarely has to load an id.
-fn is_at_most(a: &(impl IndexKey + ?Sized), b: &(impl IndexKey + ?Sized)) -> bool {
-    a.start() < b.start() || a.start() == b.start() && a.id() <= b.id()
+impl PageKey for Entry {
+    fn coordinate(&self) -> u64 {
+        self.start
+    }
+}
+
+impl PageKey for dyn IndexKey + '_ {
+    fn coordinate(&self) -> u64 {
+        self.start()
+    }
 }
 
 impl PartialEq for dyn IndexKey + '_ {
@@ -87,10 +95,6 @@ impl Eq for dyn IndexKey + '_ {}
 impl PartialOrd for dyn IndexKey + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
-    }
-
-    fn le(&self, other: &Self) -> bool {
-        is_at_most(self, other)
     }
 }
 
@@ -111,10 +115,6 @@ impl Eq for Entry {}
 impl PartialOrd for Entry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
-    }
-
-    fn le(&self, other: &Self) -> bool {
-        is_at_most(self, other)
     }
 }
 

@@ -242,7 +242,7 @@ impl State {
             };
             match records.last() {
                 Some(record) if held.as_ref() == Some(record) => {}
-                Some(record) => persist.push(PersistOp::Put { slot: record.slot(), bytes: record.bytes().clone() }),
+                Some(record) => persist.push(PersistOp::Put(record.clone())),
                 None => persist.extend(held.map(|held| PersistOp::Delete { slot: held.slot() })),
             }
             return;
@@ -254,7 +254,7 @@ impl State {
         let after = slots(records);
         for (slot, record) in &after {
             if before.get(slot) != Some(record) {
-                persist.push(PersistOp::Put { slot: slot.clone(), bytes: record.bytes().clone() });
+                persist.push(PersistOp::Put(record.clone()));
             }
         }
         for slot in before.into_keys().filter(|slot| !after.contains_key(slot)) {

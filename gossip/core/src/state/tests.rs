@@ -250,8 +250,8 @@ proptest! {
             if let Merge::Changed { persist, .. } = state.merge(record, NOW) {
                 for op in persist {
                     match op {
-                        PersistOp::Put { slot, bytes } => {
-                            disk.insert(slot, bytes);
+                        PersistOp::Put(put) => {
+                            disk.insert(put.slot(), put.bytes().clone());
                         }
                         PersistOp::Delete { slot } => prop_assert!(disk.remove(&slot).is_some(), "deleted slot is missing"),
                     }

@@ -21,7 +21,7 @@ fn record(number: u64) -> Record {
 }
 
 fn put(record: &Record) -> PersistOp {
-    PersistOp::Put { slot: record.slot(), bytes: Arc::clone(record.bytes()) }
+    PersistOp::Put(record.clone())
 }
 
 fn open_at(data: &Path) -> Result<(Disk, Loaded), DiskError> {

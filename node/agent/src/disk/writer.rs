@@ -48,7 +48,7 @@ impl Queue {
         let mut pending = self.lock();
         pending.last = Some(seq);
         pending.changes.extend(ops.into_iter().map(|op| match op {
-            PersistOp::Put { slot, bytes } => (slot, Some(bytes)),
+            PersistOp::Put(record) => (record.slot(), Some(record.bytes().clone())),
             PersistOp::Delete { slot } => (slot, None),
         }));
         self.changed.notify_one();

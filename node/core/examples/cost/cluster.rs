@@ -118,8 +118,8 @@ impl Cluster {
         for output in out.list {
             let Output::Gossip(GossipOutput::Persist { ops, .. }) = output else { continue };
             for op in ops {
-                let PersistOp::Put { bytes, .. } = op else { continue };
-                self.state.restore(Record::read(&bytes).expect("it was just written"));
+                let PersistOp::Put(record) = op else { continue };
+                self.state.restore(record);
             }
         }
     }

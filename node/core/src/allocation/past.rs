@@ -13,7 +13,6 @@ const CAPACITY: usize = 512;
 /// An allocation whose claim has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct PastAllocation {
-    pub(crate) id: AllocId,
     pub(crate) node: NodeId,
     pub(crate) replica: ReplicaKey,
     pub(crate) revision: RevisionId,
@@ -24,8 +23,11 @@ pub(crate) struct PastAllocation {
 impl PastAllocation {
     pub(crate) fn new(node: NodeId, alloc: &Allocation) -> Self {
         let Allocation { revision, epoch, restarts, .. } = *alloc;
-        let id = AllocId::of(&alloc.replica, epoch, node);
-        Self { id, node, replica: alloc.replica.clone(), revision, epoch, restarts }
+        Self { node, replica: alloc.replica.clone(), revision, epoch, restarts }
+    }
+
+    pub(crate) fn id(&self) -> AllocId {
+        AllocId::of(&self.replica, self.epoch, self.node)
     }
 }
 

@@ -64,7 +64,7 @@ impl NewClaim<'_> {
         let mine = view.nodes().get(&me);
         let replaced = || replaces.iter().filter_map(|id| view.allocation(me, *id));
         let freed = replaced().fold(Room::default(), |sum, alloc| sum.plus(&held(alloc)));
-        let reserved = mine.map_or_else(Room::default, |known| known.reserved).minus(&freed);
+        let reserved = mine.map_or_else(Room::default, |known| known.reserved()).minus(&freed);
         if !offered(&config.header).holds(&reserved.plus(&Room::needed(spec))) {
             return Err(AdmitError::NoRoom);
         }

@@ -28,5 +28,6 @@ pub mod rules;
 mod schedule;
 mod scheduler;
 mod stand_in;
+mod waits;
 
 pub(crate) use scheduler::Scheduler;

@@ -8,7 +8,7 @@
 //! comes and goes. A restarted ladder does not restart again until its first [`K`] nodes have had their turn. And a
 //! replica that once found no node chooses before newer replicas of the same priority.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
@@ -17,13 +17,16 @@ use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_placement::{K, Plan, WaitingReplica};
 
-use crate::claims::rules;
+use super::rules;
+use super::waits::Waits;
 
 /// The shortest pause between two sweeps. One sweep handles all cluster changes that may improve this node's positions.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a plan, per node that it examined. The next plan handles all changes from the pause together. That
 /// matters when many nodes fail together and are detected one by one.
 const PLAN_PAUSE: Duration = Duration::from_micros(100);
+/// From this many marks on, repetitions are dropped before the list grows.
+const MANY_MARKS: usize = 1_024;
 
 /// The time from which the steps of a ladder count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,8 +66,6 @@ struct Wait {
     placement: Ladder,
     /// The ladder of the nodes that could preempt for the replica.
     preemptors: Ladder,
-    /// When to plan the replica again. None: only after a change.
-    due: Option<Instant>,
     /// True if a plan has reserved room for it on this node, which may have kept other replicas out.
     is_expected: bool,
     /// When the last search for victims took place, if it failed.
@@ -74,9 +75,10 @@ struct Wait {
 /// The work list.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
-    dirty: BTreeSet<ReplicaKey>,
-    waiting: BTreeMap<ReplicaKey, Wait>,
-    due: BTreeSet<(Instant, ReplicaKey)>,
+    /// The marked replicas, in any order and with repetitions.
+    dirty: Vec<ReplicaKey>,
+    /// A replica without a due time is planned again only after a change.
+    waiting: Waits<Wait>,
     /// Waiting replicas that join every plan even if they are not due. They either fit nowhere (room may have become
     /// free since), or have a ladder that is about to restart.
     always_planned: BTreeSet<ReplicaKey>,
@@ -91,7 +93,16 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Marks a replica about which something changed.
     pub(super) fn mark(&mut self, replica: ReplicaKey) {
-        self.dirty.insert(replica);
+        if self.dirty.len() == self.dirty.capacity() && self.dirty.len() >= MANY_MARKS {
+            self.sort_dirty();
+            self.dirty.reserve(self.dirty.len());
+        }
+        self.dirty.push(replica);
+    }
+
+    fn sort_dirty(&mut self) {
+        self.dirty.sort();
+        self.dirty.dedup();
     }
 
     /// Marks the slots of a service up to `most`, and this node's own slot.
@@ -104,9 +115,11 @@ impl Schedule {
     pub(super) fn take_dirty(&mut self, most: usize) -> BTreeSet<ReplicaKey> {
         // Nearly always all of them fit, and taking the whole set is cheaper.
         if self.dirty.len() <= most {
-            return core::mem::take(&mut self.dirty);
+            return core::mem::take(&mut self.dirty).into_iter().collect();
         }
-        core::iter::from_fn(|| self.dirty.pop_first()).take(most).collect()
+        self.sort_dirty();
+        let count = most.min(self.dirty.len());
+        self.dirty.drain(..count).collect()
     }
 
     pub(super) fn has_dirty(&self) -> bool {
@@ -115,20 +128,9 @@ impl Schedule {
 
     /// Begins the wait of a replica that has no owner. One that waits already becomes due.
     pub(super) fn begin_wait(&mut self, replica: &ReplicaKey, now: Instant) {
-        if !self.waiting.contains_key(replica) {
-            let ladder = Ladder::new(now);
-            let wait = Wait {
-                placement: ladder,
-                preemptors: ladder,
-                due: Some(now),
-                is_expected: false,
-                failed_search_at: None,
-            };
-            self.waiting.insert(replica.clone(), wait);
-            self.due.insert((now, replica.clone()));
-        } else {
-            self.reschedule(replica, Some(now));
-        }
+        let ladder = Ladder::new(now);
+        let wait = Wait { placement: ladder, preemptors: ladder, is_expected: false, failed_search_at: None };
+        self.waiting.add(replica, wait, now);
     }
 
     /// Ends the wait of a replica that this node has claimed.
@@ -147,9 +149,6 @@ impl Schedule {
     /// Removes the wait of a replica and returns it.
     fn remove(&mut self, replica: &ReplicaKey) -> Option<Wait> {
         let wait = self.waiting.remove(replica)?;
-        if let Some(due) = wait.due {
-            self.due.remove(&(due, replica.clone()));
-        }
         self.always_planned.remove(replica);
         Some(wait)
     }
@@ -157,7 +156,7 @@ impl Schedule {
     /// Pauses planning after a plan, in proportion to the number of nodes. The pause does not delay due replicas that
     /// the plan left out.
     pub(super) fn pause_planning(&mut self, nodes: usize, now: Instant) {
-        if self.due.first().is_some_and(|(at, _)| *at <= now) {
+        if self.waiting.next_due().is_some_and(|at| at <= now) {
             return;
         }
         let pause = PLAN_PAUSE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX));
@@ -180,20 +179,15 @@ impl Schedule {
 
     /// Takes at most `most` replicas to plan now. The caller must end each wait or call [`Schedule::reschedule`].
     pub(super) fn take_due(&mut self, now: Instant, most: usize) -> Vec<ReplicaKey> {
-        let mut out = Vec::new();
-        if self.paused_until > now {
-            return out;
+        if self.next_due().is_none_or(|at| at > now) {
+            return Vec::new();
         }
-        while out.len() < most && self.due.first().is_some_and(|(at, _)| *at <= now) {
-            let Some((_, replica)) = self.due.pop_first() else { break };
-            if let Some(wait) = self.waiting.get_mut(&replica) {
-                wait.due = None;
-                self.always_planned.remove(&replica);
-                out.push(replica);
-            }
+        let mut out = self.waiting.take_due(now, most);
+        for replica in &out {
+            self.always_planned.remove(replica);
         }
         // Plan the long-waiting replicas too, or a new replica would take the room that they wait for.
-        while !out.is_empty() && out.len() < most {
+        while out.len() < most {
             let Some(replica) = self.always_planned.pop_first() else { break };
             self.reschedule(&replica, None);
             out.push(replica);
@@ -203,14 +197,7 @@ impl Schedule {
 
     /// Sets when a waiting replica is due. With none, it is due only after a change.
     pub(super) fn reschedule(&mut self, replica: &ReplicaKey, at: Option<Instant>) {
-        if let Some(wait) = self.waiting.get_mut(replica) {
-            if let Some(old) = core::mem::replace(&mut wait.due, at) {
-                self.due.remove(&(old, replica.clone()));
-            }
-            if let Some(at) = at {
-                self.due.insert((at, replica.clone()));
-            }
-        }
+        self.waiting.set_due(replica, at);
     }
 
     /// When the steps of a waiting replica's ladder began to count.
@@ -307,18 +294,12 @@ impl Schedule {
         }
         self.sweep_at = None;
         self.swept_at = now;
-        self.due.clear();
-        for (replica, wait) in &mut self.waiting {
-            // An overdue replica keeps its earlier time. Otherwise every sweep would put the same replicas first.
-            let due = wait.due.map_or(now, |at| at.min(now));
-            wait.due = Some(due);
-            self.due.insert((due, replica.clone()));
-        }
+        self.waiting.make_all_due(now);
     }
 
     /// When a waiting replica is due.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.due.first().map(|(at, _)| self.paused_until.max(*at))
+        self.waiting.next_due().map(|at| self.paused_until.max(at))
     }
 
     pub(super) fn next_sweep(&self) -> Option<Instant> {

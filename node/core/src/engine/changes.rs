@@ -162,7 +162,7 @@ impl Node {
             self.past.record(node, alloc);
         }
         self.scheduler.on_allocation(&self.view, before, after, now);
-        let replica = self.view.shared(&alloc.replica);
+        let replica = alloc.replica.clone();
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.mark(&replica.service);
         }
@@ -239,7 +239,7 @@ impl Node {
         out.cost += known.allocations.len() as u64;
         let mut services = Vec::with_capacity(known.allocations.len());
         for alloc in known.allocations.values() {
-            let replica = self.view.shared(&alloc.replica);
+            let replica = alloc.replica.clone();
             if alloc.ready && !planted(Bug::MemberChangeUntold) {
                 self.names.mark_place(&replica, node);
             }

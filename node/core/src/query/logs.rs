@@ -42,12 +42,12 @@ pub fn past_allocations(node: &Node) -> Vec<PastAllocationRow> {
         started.filter(is_ending).map(|alloc| PastAllocation::new(*at, alloc))
     });
     // A record also leaves the view for a moment when its agent restarts.
-    let gone = node.past.iter().filter(|past| node.view().allocation(past.node, past.id).is_none());
+    let gone = node.past.iter().filter(|past| node.view().allocation(past.node, past.id()).is_none());
     let mut all: Vec<PastAllocation> = gone.cloned().chain(ending).collect();
-    all.sort_by_key(|past| (Reverse(past.epoch), past.id));
-    all.dedup_by_key(|past| past.id);
+    all.sort_by_cached_key(|past| (Reverse(past.epoch), past.id()));
+    all.dedup_by_key(|past| past.id());
     let row = |past: PastAllocation| PastAllocationRow {
-        id: past.id.to_string(),
+        id: past.id().to_string(),
         replica: replica_text(node.view(), &past.replica),
         node: node_name(node.view(), past.node),
         revision: past.revision.to_string(),
@@ -60,14 +60,14 @@ pub fn past_allocations(node: &Node) -> Vec<PastAllocationRow> {
 #[must_use]
 pub fn stack_of_allocation(node: &Node, id: AllocId) -> Option<&dunlin_gossip::model::StackName> {
     let current = node.view().nodes().values().find_map(|known| Some(&known.allocations.get(&id)?.replica));
-    Some(&current.or_else(|| Some(&node.past.iter().find(|past| past.id == id)?.replica))?.service.stack)
+    Some(&current.or_else(|| Some(&node.past.iter().find(|past| past.id() == id)?.replica))?.service.stack)
 }
 
 /// The node that has the output of a current or past allocation.
 #[must_use]
 pub fn node_of_allocation(node: &Node, id: AllocId) -> Option<NodeId> {
     let current = node.view().nodes().iter().find(|(_, known)| known.allocations.contains_key(&id));
-    current.map(|(at, _)| *at).or_else(|| node.past.iter().find(|past| past.id == id).map(|past| past.node))
+    current.map(|(at, _)| *at).or_else(|| node.past.iter().find(|past| past.id() == id).map(|past| past.node))
 }
 
 /// Finds the allocation and node that have the logs of a replica (`web.1` or `shop/web.1`).

@@ -402,16 +402,18 @@ impl View {
     }
 
     fn candidate<'a>(&'a self, node: NodeId, known: &'a KnownNode) -> Option<Candidate<'a>> {
+        let header = known.eligible()?;
+        let totals = known.totals();
         Some(Candidate {
             node,
-            header: known.eligible()?,
-            room: known.room(),
-            units: &known.units,
-            after_stops: known.soon(),
-            learnt: known.yields(),
-            taken: &known.taken,
+            header,
+            room: totals.room,
+            units: &totals.units,
+            after_stops: (totals.room_soon, &totals.units_soon),
+            learnt: totals.learnt,
+            taken: &totals.taken,
             // Replicas that are leaving a drained node do not count for affinities.
-            services: if self.is_drained(node) { &[] } else { &known.services },
+            services: if self.is_drained(node) { &[] } else { &totals.services },
             orders: self.orders_of(node),
             hash: known.hash,
             weight: known.weight,
@@ -425,7 +427,7 @@ impl View {
         let alive = self.nodes.len();
         let times = |mode: Mode| mode.count().map_or(alive as u64, u64::from);
         let mut mix = WorkloadMix::default();
-        if self.nodes.values().any(|node| !node.units.is_empty()) {
+        if self.nodes.values().any(|node| !node.units().is_empty()) {
             mix = WorkloadMix::of(
                 self.services.values().map(|current| (&current.service.spec, times(current.service.mode))),
             );
@@ -491,20 +493,7 @@ impl View {
             Some(alloc) => view.allocations.insert(id, Arc::clone(alloc)),
             None => view.allocations.remove(&id),
         };
-        let counts = |a: &Arc<Allocation>| (a.holds_resources(), a.phase.is_live(), a.reservation, a.learnt);
-        let same = match (&before, &alloc) {
-            (Some(old), Some(new)) => {
-                counts(old) == counts(new)
-                    && old.held == new.held
-                    && old.relieves == new.relieves
-                    && (&old.ports, &old.routed) == (&new.ports, &new.routed)
-                    && old.replica == new.replica
-            }
-            (None, _) | (Some(_), None) => false,
-        };
-        if !same {
-            view.recompute_totals();
-        }
+        view.discard_totals();
         if let Some(old) = &before
             && alloc.as_ref().is_none_or(|new| new.replica != old.replica)
         {
@@ -531,7 +520,7 @@ impl View {
     fn put_claim(&mut self, node: NodeId, id: AllocId, alloc: Arc<Allocation>) {
         let slot = alloc.replica.slot;
         let Some(slots) = self.replicas.get_mut(&alloc.replica.service) else {
-            let service = self.shared(&alloc.replica).service;
+            let service = alloc.replica.service.clone();
             self.replicas.insert(service, PagedMap::from_iter([(slot, Claims::One((node, id, alloc)))]));
             return;
         };
@@ -541,12 +530,5 @@ impl View {
                 slots.insert(slot, Claims::One((node, id, alloc)));
             }
         }
-    }
-
-    /// A copy of the key that shares its service name with the rest of the view, so that comparisons can use pointer
-    /// equality.
-    pub(crate) fn shared(&self, replica: &ReplicaKey) -> ReplicaKey {
-        let known = self.services.get_key_value(&replica.service).map_or(&replica.service, |(known, _)| known);
-        ReplicaKey { service: known.clone(), slot: replica.slot }
     }
 }

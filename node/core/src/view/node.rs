@@ -1,5 +1,6 @@
 //! The view of one node. Its free resources are computed from its claims and never published.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Deref;
@@ -10,6 +11,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, ReplicaKey, Resources, ServiceKey, Slot};
 use dunlin_gossip::small_map::SmallMap;
 use dunlin_placement::{HeldPorts, Room, device, ports, rank};
+use once_cell::race::OnceBox;
 
 use super::View;
 
@@ -19,7 +21,7 @@ const MAX_LINEAR_SCAN: usize = 64;
 
 /// A node's member state and its [`NodeView`]. They are separate so that a state change, which every node sees at once
 /// when a host dies, does not copy the shared view.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct KnownNode {
     /// The member state; none if this node has not heard of it since booting.
     pub state: Option<MemberState>,
@@ -53,22 +55,31 @@ impl Deref for KnownNode {
 }
 
 /// A node's header, allocations and resource totals.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct NodeView {
     /// Its header, with the labels that operators set.
     pub header: Option<Arc<NodeHeader>>,
     /// Its header as published, without operators' labels.
     pub(super) stated: Option<Arc<NodeHeader>>,
-    /// Its allocatable resources, without devices.
-    pub(super) offers: Room,
     /// Its allocations.
     pub allocations: SmallMap<AllocId, Arc<Allocation>>,
-    /// The sum of the allocations' reservations.
-    pub reserved: Room,
-    /// The part of `reserved` that was learnt from usage.
-    learnt: Resources,
-    /// The sum of the reservations of allocations that are not stopping.
-    pub(super) staying: Room,
+    /// Computed on first use: in a burst, the allocations change many times between two plans.
+    totals: OnceBox<Totals>,
+    pub(super) hash: u64,
+    pub(super) weight: u64,
+}
+
+/// The resources, ports and services that a node's allocations add up to.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Totals {
+    /// The sum of the reservations.
+    reserved: Room,
+    /// The free resources.
+    pub(super) room: Room,
+    /// The free resources once the stopping allocations have exited.
+    pub(super) room_soon: Room,
+    /// The resources that dropping all learnt reservations would free.
+    pub(super) learnt: Resources,
     /// The free capacity of each device.
     pub(super) units: Vec<u32>,
     /// The free capacity of each device once the stopping allocations have exited.
@@ -76,8 +87,64 @@ pub struct NodeView {
     pub(super) taken: HeldPorts,
     /// The number of live allocations of each service, ordered by service.
     pub(super) services: Vec<(ServiceKey, u32)>,
-    pub(super) hash: u64,
-    pub(super) weight: u64,
+}
+
+impl Totals {
+    fn of(node: &NodeView) -> Self {
+        let offers = node.header.as_deref().map(offered).unwrap_or_default();
+        let units = node.header.as_ref().map(|header| device::whole(&header.supply)).unwrap_or_default();
+        let mut totals = Self { room_soon: offers, units_soon: units.clone(), units, ..Self::default() };
+        let mut learnt = Resources::default();
+
+        let skipped = usize::from(planted(Bug::RoomOffByOne));
+        for alloc in node.allocations.values().filter(|alloc| alloc.holds_resources()).skip(skipped) {
+            totals.add(alloc);
+            learnt = learnt.plus(&alloc.learnt);
+        }
+
+        totals.room = offers.minus(&totals.reserved);
+        totals.learnt = offers.base.minus(&totals.reserved.base.minus(&learnt)).minus(&totals.room.base);
+        totals
+    }
+
+    fn add(&mut self, alloc: &Allocation) {
+        let room = held(alloc);
+        let devices = alloc.held.as_ref().map(|held| &*held.devices).unwrap_or_default();
+        let service = &alloc.replica.service;
+        self.reserved = self.reserved.plus(&room);
+        device::take(&mut self.units, devices);
+        self.taken.add(service, ports::host_ports(alloc));
+        if !alloc.phase.is_live() {
+            return;
+        }
+
+        self.room_soon = self.room_soon.minus(&room);
+        device::take(&mut self.units_soon, devices);
+        // A claim that must move does not keep its successor away.
+        if alloc.must_move {
+            return;
+        }
+        match self.services.binary_search_by(|(known, _)| known.cmp(service)) {
+            Ok(at) => self.services[at].1 += 1,
+            Err(at) => {
+                self.services.reserve_exact(1);
+                self.services.insert(at, (service.clone(), 1));
+            }
+        }
+    }
+}
+
+/// A view is cloned in order to change it, so the clone has no totals.
+impl Clone for NodeView {
+    fn clone(&self) -> Self {
+        Self {
+            header: self.header.clone(),
+            stated: self.stated.clone(),
+            allocations: self.allocations.clone(),
+            totals: OnceBox::new(),
+            ..*self
+        }
+    }
 }
 
 impl NodeView {
@@ -85,55 +152,20 @@ impl NodeView {
         Self {
             header: None,
             stated: None,
-            offers: Room::default(),
             allocations: SmallMap::default(),
-            reserved: Room::default(),
-            learnt: Resources::default(),
-            staying: Room::default(),
-            units: Vec::new(),
-            units_soon: Vec::new(),
-            taken: HeldPorts::default(),
-            services: Vec::new(),
+            totals: OnceBox::new(),
             hash: rank::node_hash(node),
             weight: 1,
         }
     }
 
-    /// Recomputes the totals. A node has few allocations, so this is simpler than updating them incrementally.
-    pub(super) fn recompute_totals(&mut self) {
-        (self.reserved, self.learnt, self.staying) = Default::default();
-        self.units = self.header.as_ref().map(|h| device::whole(&h.supply)).unwrap_or_default();
-        self.units_soon.clone_from(&self.units);
-        self.taken = HeldPorts::default();
-        self.services.clear();
-        let skipped = usize::from(planted(Bug::RoomOffByOne));
-        for alloc in self.allocations.values().filter(|a| a.holds_resources()).skip(skipped) {
-            let room = held(alloc);
-            let devices = alloc.held.as_ref().map(|held| &*held.devices).unwrap_or_default();
-            self.reserved = self.reserved.plus(&room);
-            self.learnt = self.learnt.plus(&alloc.learnt);
-            device::take(&mut self.units, devices);
-            self.taken.add(&alloc.replica.service, ports::host_ports(alloc));
-            if alloc.phase.is_live() {
-                self.staying = self.staying.plus(&room);
-                device::take(&mut self.units_soon, devices);
-            }
-            // A claim that must move does not keep its successor away.
-            if alloc.phase.is_live() && !alloc.must_move {
-                let service = &alloc.replica.service;
-                match self.services.binary_search_by(|(known, _)| known.cmp(service)) {
-                    Ok(at) => {
-                        if let Some((_, count)) = self.services.get_mut(at) {
-                            *count += 1;
-                        }
-                    }
-                    Err(at) => {
-                        self.services.reserve_exact(1);
-                        self.services.insert(at, (service.clone(), 1));
-                    }
-                }
-            }
-        }
+    pub(super) fn totals(&self) -> &Totals {
+        self.totals.get_or_init(|| Box::new(Totals::of(self)))
+    }
+
+    /// Call this after each change of the header or the allocations.
+    pub(super) fn discard_totals(&mut self) {
+        self.totals = OnceBox::new();
     }
 
     /// The node's claims on a slot of a service, found by a linear scan.
@@ -151,24 +183,19 @@ impl NodeView {
     /// The node's free resources.
     #[must_use]
     pub fn room(&self) -> Room {
-        self.offers.minus(&self.reserved)
+        self.totals().room
     }
 
-    /// The resources that dropping all learnt reservations would free.
-    pub(super) fn yields(&self) -> Resources {
-        let stated = self.reserved.base.minus(&self.learnt);
-        self.offers.base.minus(&stated).minus(&self.room().base)
-    }
-
-    /// The free resources and device capacities once the stopping allocations have exited.
-    pub(super) fn soon(&self) -> (Room, &[u32]) {
-        (self.offers.minus(&self.staying), &self.units_soon)
+    /// The sum of the allocations' reservations.
+    #[must_use]
+    pub fn reserved(&self) -> Room {
+        self.totals().reserved
     }
 
     /// The free capacity of each device.
     #[must_use]
     pub fn units(&self) -> &[u32] {
-        &self.units
+        &self.totals().units
     }
 }
 

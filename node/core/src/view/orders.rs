@@ -9,10 +9,9 @@ use dunlin_gossip::model::{Allocation, NodeHeader, NodeOrders, ReplicaKey, Revis
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
-use dunlin_placement::Room;
 
 use super::apply::Change;
-use super::{View, offered, rank};
+use super::{View, rank};
 
 /// Merges the concurrent records of a node's orders, given in canonical order. None if one is unreadable.
 ///
@@ -127,13 +126,8 @@ impl View {
         let view = Arc::make_mut(&mut known.view);
         view.stated = stated;
         view.weight = header.as_ref().map_or(1, |h| rank::weight(&h.allocatable));
-        view.offers = header.as_ref().map_or_else(Room::default, |h| offered(h));
-        let devices = |header: &Option<Arc<NodeHeader>>| header.as_ref().map(|h| h.supply.devices.clone());
-        let same = devices(&view.header) == devices(&header);
         view.header = header;
-        if !same {
-            view.recompute_totals();
-        }
+        view.discard_totals();
     }
 
     pub(super) fn apply_orders(&mut self, state: &State, id: &RecordId) -> Change {

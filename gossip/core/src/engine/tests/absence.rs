@@ -367,7 +367,7 @@ fn records_after_wipe_are_not_persisted() {
         assert!(gossip.disk_wiped);
         gossip.merge_record(wall, other.clone(), Origin::Rider, out);
         gossip.flush_persist(out);
-        let is_other = |op: &PersistOp| matches!(op, PersistOp::Put { bytes, .. } if bytes == other.bytes());
+        let is_other = |op: &PersistOp| matches!(op, PersistOp::Put(record) if *record == other);
         let mut asked = out.list.iter().filter_map(|output| match output {
             GossipOutput::Persist { ops, .. } => Some(ops),
             _ => None,

@@ -197,7 +197,7 @@ fn dead_host_is_dialled_less_often_in_a_larger_cluster() {
             members.add_initial(began, (2..=last).map(node).chain([dead]), &alive);
             members.merge_entries(began, node(2), &[MemberEntry::example()]);
             gossip.membership = members;
-            gossip.unheard = Unheard::new(began, gossip.config.timing.first_contact);
+            gossip.unheard = Unheard::new(gossip.config.me, began, gossip.config.timing.first_contact);
             let mut out = GossipOutputs::default();
             for seconds in (0..300).step_by(2) {
                 gossip.now = began + Duration::from_secs(seconds);

@@ -27,8 +27,8 @@ proptest! {
             if let Merge::Changed { persist, .. } = state.merge(records[*index].clone(), NOW) {
                 for op in persist {
                     match op {
-                        PersistOp::Put { slot, bytes } => {
-                            on_disk.insert(slot, Record::read(&bytes).unwrap());
+                        PersistOp::Put(put) => {
+                            on_disk.insert(put.slot(), Record::read(put.bytes()).unwrap());
                         }
                         PersistOp::Delete { slot } => {
                             on_disk.remove(&slot);

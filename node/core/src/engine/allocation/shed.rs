@@ -14,7 +14,7 @@ impl Node {
     /// could never start otherwise.
     pub(crate) fn shed(&mut self, now: Instant, out: &mut Outputs) {
         let capacity = offered(&self.config.header);
-        if self.view.nodes().get(&self.me).is_some_and(|known| !capacity.holds(&known.reserved)) {
+        if self.view.nodes().get(&self.me).is_some_and(|known| !capacity.holds(&known.reserved())) {
             self.release_learnt(now);
         }
         loop {

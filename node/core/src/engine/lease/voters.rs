@@ -24,6 +24,9 @@ use crate::lease::zones::{find_crowded, rank_by_zone};
 use crate::lease::{PendingAccept, PendingPromise, newest};
 use crate::view::headers::{header_of, zone_of};
 
+/// With more members down than this, a change of membership does not cause a check of the voters at once.
+const MANY_DOWN: usize = 32;
+
 impl Node {
     /// Records a member's new state.
     pub(crate) fn on_member_for_leases(&mut self, node: NodeId, state: MemberState, now: Instant) {
@@ -36,7 +39,9 @@ impl Node {
             }
             MemberState::Suspect | MemberState::Left => {}
         }
-        self.majority.schedule_check(now);
+        // A check examines all members, so the deaths and returns of a large failure share one.
+        let is_one_of_many = self.majority.down_since.len() > MANY_DOWN;
+        self.majority.schedule_check(if is_one_of_many { now + RENEW } else { now });
     }
 
     /// Handles a change to the register of the voters.
@@ -358,7 +363,7 @@ mod tests {
         out.list.iter().find_map(|output| {
             let Output::Gossip(GossipOutput::Persist { seq, ops }) = output else { return None };
             let read = |op: &PersistOp| match op {
-                PersistOp::Put { bytes, .. } => Record::read(bytes).ok(),
+                PersistOp::Put(record) => Some(record.clone()),
                 PersistOp::Delete { .. } => None,
             };
             let record = ops.iter().filter_map(read).find(|record| *record.id() == RecordId::promised(ME))?;

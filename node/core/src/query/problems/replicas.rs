@@ -204,7 +204,7 @@ pub(super) fn find_log(node: &Node, replica: &ReplicaKey, revision: RevisionId) 
     let current = node.view().of_replica(replica).filter(|(.., alloc)| alloc.revision == revision);
     let current = current.map(|(_, id, alloc)| (alloc.epoch, Log { id, is_gone: false }));
     let past = node.past.iter().filter(|past| past.revision == revision && past.replica == *replica);
-    let past = past.map(|past| (past.epoch, Log { id: past.id, is_gone: true }));
+    let past = past.map(|past| (past.epoch, Log { id: past.id(), is_gone: true }));
     past.chain(current).max_by_key(|(epoch, _)| *epoch).map(|(_, log)| log)
 }
 

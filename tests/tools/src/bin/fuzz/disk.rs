@@ -54,7 +54,7 @@ fn write(rng: &mut Rng, data: &Path, boots: u64) -> Result<(Slots, BTreeSet<Vec<
                 } else {
                     slots.insert(slot.clone(), Arc::clone(record.bytes()));
                     ever.insert(record.bytes().to_vec());
-                    ops.push(PersistOp::Put { slot, bytes: Arc::clone(record.bytes()) });
+                    ops.push(PersistOp::Put(record.clone()));
                 }
             }
             disk.persist(PersistSeq(seq), ops);

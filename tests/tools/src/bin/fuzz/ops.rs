@@ -207,8 +207,8 @@ fn with_disk(log: &[Record]) -> (State, BTreeMap<Vec<u8>, Arc<[u8]>>) {
         if let Merge::Changed { persist, .. } = state.merge(record.clone(), Wall(BEGIN)) {
             for op in persist {
                 match op {
-                    PersistOp::Put { slot, bytes } => {
-                        disk.insert(slot, bytes);
+                    PersistOp::Put(put) => {
+                        disk.insert(put.slot(), put.bytes().clone());
                     }
                     PersistOp::Delete { slot } => {
                         disk.remove(&slot);

@@ -151,8 +151,8 @@ impl Cluster {
                 GossipOutput::Persist { seq, ops } => {
                     for op in ops {
                         match op {
-                            PersistOp::Put { slot, bytes } => {
-                                self.disks[n].insert(slot, bytes);
+                            PersistOp::Put(put) => {
+                                self.disks[n].insert(put.slot(), put.bytes().clone());
                             }
                             PersistOp::Delete { slot } => {
                                 self.disks[n].remove(&slot);

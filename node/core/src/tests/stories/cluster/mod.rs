@@ -546,8 +546,8 @@ impl Cluster {
                 }
                 for op in ops {
                     match op {
-                        PersistOp::Put { slot, bytes } => {
-                            self.hosts[n].disk.insert(slot, bytes.to_vec());
+                        PersistOp::Put(put) => {
+                            self.hosts[n].disk.insert(put.slot(), put.bytes().to_vec());
                         }
                         PersistOp::Delete { slot } => {
                             self.hosts[n].disk.remove(&slot);
