@@ -1,13 +1,14 @@
 //! Detects that this node is probably cut off, so that it does not take over replicas that others still run.
 //!
 //! A node that loses most of the roster within seconds is probably isolated itself. But losing members one by one takes
-//! longer in a large cluster, and meanwhile the node would replace each of them. Two other signs come sooner at any
-//! size: the node hears from no member, or nearly all of its recent probes fail (they sample the roster).
+//! longer in a large cluster, and meanwhile the node would replace each of them. Three other signs come sooner:
+//! the node hears from no member, nearly all of its recent probes fail (they sample the roster), or it will have lost
+//! most of the roster unless the suspects refute.
 //!
 //! Each sign delays takeovers by at most 30 s, so the smaller side of a lasting partition, or the last surviving node,
 //! takes over eventually. Membership alone decides whether other members are alive.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 
 use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::engine::Gossip;
@@ -28,13 +29,18 @@ const PROBES: u32 = 5;
 const MIN_FAILED: usize = 4;
 /// The smallest roster in which silence counts. Two nodes cannot tell which is cut off, so both continue at once.
 const MIN_ROSTER: usize = 3;
+/// The smallest roster in which suspects count. In a smaller one, two or three hosts that stall could delay a takeover.
+const MIN_ROSTER_FOR_SUSPECTS: usize = 32;
 
 /// The evidence that this node is isolated.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
-    lost: VecDeque<(Instant, NodeId)>,
+    /// When each member went down.
+    lost: BTreeMap<NodeId, Instant>,
     failed: VecDeque<Instant>,
     hold_until: Instant,
+    /// The end of the last wait for suspects. The steps of ladders count from then.
+    suspects_until: Instant,
 }
 
 impl Isolation {
@@ -52,20 +58,24 @@ impl Isolation {
             MemberState::Suspect if reason == MemberReason::Silence => {
                 self.on_failed_probe(gossip.roster_size(), gossip.probe_period(), now)
             }
-            MemberState::Alive => {
-                self.lost.retain(|(_, lost)| *lost != node);
+            MemberState::Alive | MemberState::Left => {
+                self.lost.remove(&node);
                 false
             }
-            MemberState::Suspect | MemberState::Left => false,
+            MemberState::Suspect => false,
         };
         is_new.then_some(HOLD)
     }
 
     /// Records that a member went down. True if a hold begins.
     fn on_down(&mut self, node: NodeId, roster: usize, now: Instant) -> bool {
-        self.lost.retain(|(at, lost)| now.since(*at) < WINDOW && *lost != node);
-        self.lost.push_back((now, node));
-        self.lost.len() * 2 > roster && self.begin_hold(now)
+        self.lost.insert(node, now);
+        self.has_lost_more_than(roster / 2, now) && self.begin_hold(now)
+    }
+
+    /// True if more than `count` members went down within the window.
+    fn has_lost_more_than(&self, count: usize, now: Instant) -> bool {
+        self.lost.len() > count && self.lost.values().filter(|at| now.since(**at) < WINDOW).count() > count
     }
 
     /// Records that a member did not answer this node's probe. True if a hold begins.
@@ -75,6 +85,13 @@ impl Isolation {
         self.failed.push_back(now);
         let most = self.failed.len() >= MIN_FAILED && roster > MIN_FAILED;
         most && self.begin_hold(now)
+    }
+
+    /// Delays takeovers briefly if most of the roster is suspect or just lost. Call it before each plan.
+    pub(super) fn wait_for_suspects(&mut self, roster: usize, suspects: usize, now: Instant) {
+        if roster >= MIN_ROSTER_FOR_SUSPECTS && self.has_lost_more_than((roster / 2).saturating_sub(suspects), now) {
+            self.suspects_until = now + RECHECK;
+        }
     }
 
     fn begin_hold(&mut self, now: Instant) -> bool {
@@ -87,7 +104,8 @@ impl Isolation {
     pub(crate) fn hold_until(&self, roster: usize, heard: Instant, now: Instant) -> Instant {
         let silence = now.since(heard);
         let hears_nobody = roster >= MIN_ROSTER && (SILENCE..HOLD).contains(&silence);
-        if hears_nobody { self.hold_until.max(now + RECHECK) } else { self.hold_until }
+        let until = self.hold_until.max(self.suspects_until);
+        if hears_nobody { until.max(now + RECHECK) } else { until }
     }
 }
 
@@ -112,6 +130,20 @@ mod tests {
         assert!(!isolation.on_down(node(4), 5, at(60_000)));
         assert!(isolation.on_down(node(5), 5, at(60_000)));
         assert_eq!(isolation.hold_until(5, at(60_000), at(60_000)), at(90_000));
+    }
+
+    #[test]
+    fn takeovers_wait_while_most_of_a_large_roster_is_suspect_or_just_lost() {
+        let mut isolation = Isolation::default();
+        isolation.on_down(node(1), 100, at(1_000));
+        let mut hold = |roster, suspects, now| {
+            isolation.wait_for_suspects(roster, suspects, at(now));
+            isolation.hold_until(roster, at(now), at(now))
+        };
+        assert_eq!(hold(3, 1, 1_000), Instant::ZERO, "a small cluster does not wait");
+        assert_eq!(hold(100, 50, 1_000), at(1_500));
+        assert_eq!(hold(100, 49, 2_000), at(1_500), "after a refutation, ladders count from the end of the wait");
+        assert_eq!(hold(100, 90, 11_000), at(1_500), "suspects alone delay nothing");
     }
 
     #[test]

@@ -108,6 +108,7 @@ impl Scheduler {
         }
         self.schedule.pause_planning(nodes, now);
         let Conditions { free_since, has_majority } = conditions;
+        self.isolation.wait_for_suspects(cluster.gossip.roster_size(), cluster.gossip.count_suspects(), now);
         let isolated_until = self.isolated_until(cluster, now);
         let unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
         let step = rules::step(cluster.gossip.spread_time());

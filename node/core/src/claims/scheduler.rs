@@ -32,7 +32,7 @@ pub(crate) struct Scheduler {
     /// Paces moves away from drained nodes.
     pub(super) draining: Draining,
     pub(super) stand_ins: StandIns,
-    isolation: Isolation,
+    pub(super) isolation: Isolation,
 }
 
 impl Scheduler {
@@ -52,6 +52,11 @@ impl Scheduler {
     /// True if replicas have changed and were not examined yet.
     pub(crate) fn has_marked(&self) -> bool {
         self.schedule.has_dirty() || self.turns.has_opened()
+    }
+
+    /// True if it is time to plan a waiting replica.
+    pub(crate) fn is_round_due(&self, now: Instant) -> bool {
+        self.schedule.next_due().is_some_and(|at| at <= now)
     }
 
     /// When a timer expires. Waiting replicas count only while this node `may_claim` them.

@@ -58,7 +58,7 @@ impl Node {
 
     /// Claims the waiting replicas for which this node's turn has come.
     pub(super) fn claim_due(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
-        if !self.may_claim(now) {
+        if !self.scheduler.is_round_due(now) || !self.may_claim(now) {
             return;
         }
         let conditions = Conditions { free_since: self.startup.free_since(), has_majority: self.has_majority() };
