@@ -25,7 +25,7 @@ pub(crate) enum ConflictCommand {
 pub(crate) struct Resolve {
     /// The conflict as `dunlin conflicts` lists it, such as shop/web, web, shop, `volume:shop_data` or `node:n2`
     pub(crate) what: String,
-    /// Keep this version: its number in the list, a prefix of its id (at least 4 digits), or `in-force`
+    /// Keep this version: its number in the list, a prefix of its id (at least 4 digits), or `current`
     #[arg(long, value_name = "VERSION")]
     pub(crate) keep: String,
     #[command(flatten)]

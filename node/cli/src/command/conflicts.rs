@@ -82,18 +82,18 @@ fn resolve_conflict(client: &Client, args: &Resolve) -> CommandResult {
     write::report(&written, &format!("conflict of {} resolved", conflict.what), args.json)
 }
 
-/// Finds the version that `--keep` selects: by its number in the list, by a prefix of its id, or `in-force`.
+/// Finds the version that `--keep` selects: by its number in the list, by a prefix of its id, or `current`.
 fn choose(versions: &[VersionRow], keep: &str) -> Result<String, Failure> {
     let place = keep.parse::<usize>().ok().filter(|_| keep.len() <= 2);
     let chosen = match (keep, place) {
-        ("in-force", _) => versions.iter().find(|version| version.in_force),
+        ("current" | "in-force", _) => versions.iter().find(|version| version.in_force),
         (_, Some(n)) => n.checked_sub(1).and_then(|n| versions.get(n)),
         (_, None) => versions.iter().find(|version| keep.len() >= 4 && version.version.starts_with(keep)),
     };
     chosen.map(|version| version.version.clone()).ok_or_else(|| {
         let remedy = match keep {
-            "in-force" => MERGED.to_owned(),
-            _ => format!("a number from 1 to {}, a version as listed, or in-force", versions.len()),
+            "current" | "in-force" => MERGED.to_owned(),
+            _ => format!("a number from 1 to {}, a version as listed, or current", versions.len()),
         };
         Failure::usage(format!("--keep {keep}: no such version"), remedy)
     })
@@ -151,6 +151,7 @@ mod tests {
         let conflict = conflict();
         let chosen = |keep| choose(&conflict.versions, keep).ok();
         let [first, second] = ["00aa11bb22cc33dd", "12aa11bb22cc33dd"].map(|name| Some(name.to_owned()));
+        assert_eq!(chosen("current"), first);
         assert_eq!(["in-force", "1", "00aa"].map(chosen), [first.clone(), first.clone(), first]);
         assert_eq!(["2", "12aa11bb22cc33dd"].map(chosen), [second.clone(), second]);
         assert_eq!(["0", "3", "12a", "ffff", ""].map(chosen), [None, None, None, None, None]);
