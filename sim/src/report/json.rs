@@ -36,6 +36,9 @@ pub struct Outcome {
     pub wall_s: f64,
     /// The number of simulator events.
     pub events: u64,
+    /// The work that all cores have counted, such as merges and plans. It does not depend on the machine.
+    #[serde(default)]
+    pub work: u64,
     /// Simulator events per real second.
     pub events_per_s: u64,
     /// The peak resident memory of this process, in bytes.
@@ -207,6 +210,7 @@ impl Outcome {
             is_interrupted: false,
             wall_s,
             events: world.events,
+            work: world.work,
             events_per_s: (world.events as f64 / wall_s.max(1e-9)) as u64,
             peak_rss_bytes: peak_rss(),
             trace_hash: format!("{:016x}", world.trace),

@@ -81,6 +81,7 @@ impl World {
             chance: seed.split("chance").rng(),
             trace: mix(seed.0, hosts.len() as u64),
             events: 0,
+            work: 0,
             past: None,
             recorder: None,
             run_log: None,
@@ -298,7 +299,7 @@ impl World {
     }
 
     fn perform_outputs(&mut self, no: HostNo) {
-        self.outputs.cost = 0;
+        self.work += std::mem::take(&mut self.outputs.cost);
         // Nearly half of all calls have no outputs.
         if !self.outputs.list.is_empty() {
             let mut list = std::mem::take(&mut self.outputs.list);

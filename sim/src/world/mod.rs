@@ -70,6 +70,8 @@ pub(crate) struct World {
     pub(crate) chance: Rng,
     pub(crate) trace: u64,
     pub(crate) events: u64,
+    /// The sum of the costs that the cores have counted.
+    pub(crate) work: u64,
     /// The cluster's history before time 0, if the scenario starts with one.
     pub(crate) past: Option<Past>,
     /// Set only if a report was requested.
