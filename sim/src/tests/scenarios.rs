@@ -115,13 +115,14 @@ fn packets_sealed_with_a_replaced_key_are_dropped() -> Result<(), String> {
     Ok(())
 }
 
-/// Each of the two faults has to move a third of the replicas. A cut-off zone that took over would move twice as many.
+/// Without that wait, these runs have about 240 moves each.
 #[test]
-fn cut_off_zone_takes_over_few_replicas_of_the_others() -> Result<(), String> {
-    let options =
-        RunOptions { scenario: "zone-outage".to_owned(), nodes: Some(100), seeds: 1..=1, jobs: 1, json: true };
-    let outcome = run(&options)?.pop().ok_or("nothing has run")?;
-    assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
-    assert!(outcome.moves < 220, "{} moves", outcome.moves);
+fn cut_off_zone_waits_for_suspects_before_it_takes_over() -> Result<(), String> {
+    let scenario = "zone-outage".to_owned();
+    let outcomes = run(&RunOptions { scenario, nodes: Some(100), seeds: 1..=3, jobs: 2, json: true })?;
+    assert!(outcomes.iter().all(|outcome| outcome.violations.is_empty()));
+
+    let moves: u64 = outcomes.iter().map(|outcome| outcome.moves).sum();
+    assert!(moves < 3 * 222, "{moves} moves");
     Ok(())
 }
