@@ -210,6 +210,16 @@ step_figures() {
   "$DUNLIN_BINARY" sim figures spread deaths names names-hung --baseline sim/figures-1000.json
 }
 
+# Large failures and deploys on 1,000 nodes take no more work than sim/work-1000.json allows
+step_work() {
+  choose_binary
+  install_from_debian jq
+  for scenario in $(jq -r 'keys[]' sim/work-1000.json); do
+    "$DUNLIN_BINARY" sim run "$scenario" --nodes 1000 --seed 1 --json --traces target/traces |
+      jq -r --slurpfile limits sim/work-1000.json -f .ci/work.jq
+  done
+}
+
 # The simulator finds each planted bug
 step_planted-bugs() { cargo test --workspace --locked --lib planted_bugs -- --nocapture; }
 
