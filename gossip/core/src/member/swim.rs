@@ -49,8 +49,15 @@ impl Membership {
             self.mark_heard(now, short);
         }
         match header.filter(|_| !self.left) {
-            // The sender may be muted too, and need a reply to notice that the network is back.
-            Some(header) if self.is_muted => self.reply(now, SwimId { short, boot: header.boot }, header.message),
+            Some(header) if self.is_muted => {
+                // The sender may be muted too, and need a reply to notice that the network is back.
+                let sender = SwimId { short, boot: header.boot };
+                self.reply(now, sender, header.message);
+                // The next probe may come only after the suspicions have ended, so ask for a reply now.
+                if !self.suspicions.is_empty() {
+                    self.send(sender, Message::Announce);
+                }
+            }
             Some(header) => self.process_packet(now, peer, header, suspect, &updates),
             None => {}
         }

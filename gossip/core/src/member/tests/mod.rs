@@ -122,6 +122,22 @@ fn node_that_cannot_send_marks_others_down_until_one_replies() {
 }
 
 #[test]
+fn node_that_can_send_again_notices_before_its_suspicions_end() {
+    let now = Instant::from_millis(2);
+    let mut one = member(1, &[2, 3]);
+    let mut two = member(2, &[1, 3]);
+    one.is_muted = true;
+    one.assume_isolated(now);
+
+    two.announce(node(1));
+    for _ in 0..2 {
+        packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
+        packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
+    }
+    assert_eq!(states(&one), [MemberState::Alive; 2]);
+}
+
+#[test]
 fn stall_extends_suspicion_timeouts() {
     let mut one = member(1, &[2, 3]);
     let at = Instant::from_millis;
