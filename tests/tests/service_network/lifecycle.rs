@@ -46,6 +46,29 @@ fn network_survives_restarts_and_leaves_nothing_when_removed() {
     removal_leaves_nothing_and_containers_run_on(&mut hosts);
 }
 
+/// A burst overflows the tunnel's queue, which then drops probes too.
+#[test]
+fn connection_survives_a_stopped_agent_while_most_packets_of_probes_are_lost() {
+    if !can_run("connection_survives_a_stopped_agent_while_most_packets_of_probes_are_lost") {
+        return;
+    }
+    let mut hosts = Hosts::new(2);
+    hosts.import_busybox();
+    hosts.form_cluster(&[], &USER_SPACE);
+    let compose = [server("client", "h1", "pull_policy: never"), server("db", "h2", "pull_policy: never")];
+    hosts.deploy("shop", &format!("services:\n{}", compose.concat()));
+    let client = container(&hosts.all[0], "shop/client.1");
+    expect_page(&client, "http://db/", "db");
+    let listener = listen(&container(&hosts.all[1], "shop/db.1"), 9000);
+    let connections = Connections::open(&client, (resolve_one(&client, "db"), 9000).into(), &listener, 1);
+
+    let rules = "add table ip loss; add chain ip loss probes { type filter hook prerouting priority raw; }; \
+                 add rule ip loss probes tcp dport 9 numgen inc mod 5 != 4 drop";
+    hosts.all[1].run("nft", &[rules]).expect("nft");
+    hosts.all[1].stop_agent(Signal::SIGTERM);
+    stay_without_agent(&hosts, 1, &client, &connections);
+}
+
 fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
     let own = std::process::id().to_string();
     hosts.all[0].run("prlimit", &["--pid", &own, "--nofile=4096:"]).expect("room for the sockets");
