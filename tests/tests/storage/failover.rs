@@ -49,7 +49,7 @@ pub(super) fn start_shop() -> Site {
     start_shop_with(Init::from_env())
 }
 
-fn start_shop_with(init: Init) -> Site {
+pub(super) fn start_shop_with(init: Init) -> Site {
     let site = Site::with_init(3, init);
     site.form_cluster();
     deploy_shop(&site);

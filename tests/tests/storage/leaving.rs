@@ -2,7 +2,7 @@
 
 use dunlin_tests::site::{Init, Site, can_run, can_run_systemd};
 
-use super::failover::arm;
+use super::failover::{arm, start_shop_with};
 use super::support::{IDLE, host_of, inside, run, wait_for_writes};
 
 /// `db` writes a last row as it stops, and is ready some seconds after its start.
@@ -54,6 +54,19 @@ fn uninstall_moves_the_data_first_and_refuses_while_it_cannot() {
     run(home, "/root", &["uninstall", "--yes"]).unwrap();
     assert_eq!(host_of(&site, "shop/db"), 1);
     assert_eq!(standby.sh("cat shop/data/rows"), "one\nlast");
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn uninstall_of_a_home_with_failover_keeps_only_its_copies() {
+    if !can_run_systemd("uninstall_of_a_home_with_failover_keeps_only_its_copies") {
+        return;
+    }
+    let site = start_shop_with(Init::Systemd);
+    let home = &site.hosts[0];
+    arm(home);
+    home.sh("dunlin uninstall --yes");
+    assert_eq!(home.sh("ls /var/lib/dunlin 2>/dev/null | sed /copies$/d"), "");
 }
 
 #[test]

@@ -92,7 +92,7 @@ const fn choose_remedy(error: &UninstallError) -> &'static str {
 fn confirm(args: &Uninstall) -> Result<(), Failure> {
     let effect = match args.keep_state {
         true => "stops all workloads on this host",
-        false => "stops all workloads on this host and deletes its node permanently",
+        false => "stops all workloads on this host, and deletes its node and its stored images",
     };
     if !stdin().is_terminal() {
         return Err(Failure::usage(format!("uninstalling {effect}"), "confirm it with --yes"));
