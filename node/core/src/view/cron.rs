@@ -21,6 +21,9 @@ use crate::dates::Dates;
 
 /// The maximum number of overlapping runs, so that runs that never end do not pile up.
 pub(crate) const MOST_RUNS: usize = 64;
+/// How long a run waits for the one that it replaces, beyond the grace period. A guess: enough for the kill and its
+/// news. The wait has an end, so that a process which cannot be killed does not stop the schedule.
+const KILL_TIME_S: u64 = 10;
 
 /// The run state of all cron services.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +35,7 @@ struct Runs {
     cron: Cron,
     /// None if this version does not know the time zone. No run is ever due on this node then.
     dates: Option<Dates>,
-    /// Unfinished runs that some node is known to have started. They stay open past their deadline.
+    /// Unfinished runs that some node is known to have started, or that have stopped another. They have no deadline.
     begun: BTreeSet<u64>,
     /// The open runs, as of the last evaluation.
     open: BTreeSet<u64>,
@@ -73,8 +76,15 @@ pub(crate) struct RunChanges {
 
 impl Runs {
     /// Recomputes the open runs. `claimed` has the runs with any claim, `going` those still active on a live node, and
-    /// `ended` the ended runs, newest first.
-    fn judge(&mut self, now: u64, claimed: BTreeSet<u64>, going: &BTreeSet<u64>, ended: &[EndedRun]) -> RunChanges {
+    /// `ended` the ended runs, newest first. A run gets `grace_s` seconds to stop.
+    fn judge(
+        &mut self,
+        now: u64,
+        claimed: &BTreeSet<u64>,
+        going: &BTreeSet<u64>,
+        ended: &[EndedRun],
+        grace_s: u64,
+    ) -> RunChanges {
         let since = self.cron.job.since.wall().0 / 1_000;
         let mut due = ended.iter().filter(|ended| ended.is_due(now));
         self.floor = due.nth(self.cron.history_len() - 1).map_or(0, |ended| ended.due);
@@ -91,6 +101,7 @@ impl Runs {
         let may_begin = |run: u64| is_fresh(run) && !is_over(run);
         // A run from an earlier deploy is not open, but may still be running.
         let is_free = open.is_empty() && !going.iter().any(|run| *run > self.floor && !is_over(*run));
+        let mut wait_end = None;
         match self.cron.overlap {
             Overlap::Allow => {
                 let places = MOST_RUNS.saturating_sub(open.len());
@@ -109,10 +120,17 @@ impl Runs {
                 self.replaced = newest.unwrap_or(0);
                 open.retain(|run| Some(*run) == newest);
                 open.extend(latest.filter(|run| Some(*run) == newest && may_begin(*run)));
+
+                let end = self.replaced.saturating_add(grace_s).saturating_add(KILL_TIME_S);
+                let is_stopping = going.range(..self.replaced).any(|run| !is_over(*run));
+                if is_stopping && now < end && !claimed.contains(&self.replaced) {
+                    self.begun.append(&mut open);
+                    wait_end = Some(end);
+                }
             }
         }
         let ends = open.iter().filter(|run| !self.begun.contains(run)).filter_map(|run| Some(run + window?));
-        let again = ends.filter(|at| *at > now).chain(next).min();
+        let again = ends.filter(|at| *at > now).chain(next).chain(wait_end).min();
         self.next = next;
         let old = core::mem::replace(&mut self.open, open.clone());
         RunChanges { touched: &old ^ &open, again }
@@ -150,7 +168,8 @@ impl View {
         let claimed = self.claimed_runs(service, |_, _| true);
         // A run is active until its finish record exists, whatever the phase of its claim.
         let going = self.claimed_runs(service, |node, alloc| self.is_up(node) && self.finish(&alloc.replica).is_none());
-        Some(self.crons.0.get_mut(service)?.judge(wall.0 / 1_000, claimed, &going, &ended))
+        let grace_s = self.services().get(service).map_or(0, |current| current.service.spec.stop.grace.as_secs());
+        Some(self.crons.0.get_mut(service)?.judge(wall.0 / 1_000, &claimed, &going, &ended, grace_s))
     }
 
     /// The runs of a service that have a claim that matches the predicate.
@@ -233,6 +252,7 @@ mod tests {
     use super::*;
     use crate::jobs::cron::parse;
 
+    const GRACE_S: u64 = 30;
     const HOUR: u64 = 3_600;
 
     fn runs(cron: Cron) -> Runs {
@@ -252,7 +272,7 @@ mod tests {
         let mut ended: Vec<EndedRun> = ended.iter().map(end).collect();
         ended.sort_by(|a, b| b.cmp(a));
         let claimed: BTreeSet<u64> = claimed.iter().map(|due| due * HOUR).collect();
-        runs.judge(hour * HOUR + seconds, claimed.clone(), &claimed, &ended);
+        runs.judge(hour * HOUR + seconds, &claimed, &claimed, &ended, GRACE_S);
         runs.open.iter().map(|due| due / HOUR).collect()
     }
 
@@ -301,10 +321,21 @@ mod tests {
         assert_eq!(open(&mut forbid, 12, 0, &[], &ended), [12]);
         let mut replace = runs(Cron { overlap: Overlap::Replace, ..hourly() });
         assert_eq!(open(&mut replace, 10, 5, &[10], &[]), [10]);
-        assert_eq!(open(&mut replace, 11, 0, &[10], &[]), [11]);
+        assert!(open(&mut replace, 11, 0, &[10], &[]).is_empty());
+        assert_eq!(open(&mut replace, 11, 1, &[], &[]), [11]);
         assert_eq!(replace.replaced, 11 * HOUR);
         // A node with a fast clock has claimed the next run, which replaces this one.
         assert_eq!(open(&mut replace, 11, 3_590, &[12], &[]), [12]);
+    }
+
+    #[test]
+    fn replacing_run_opens_past_its_deadline_if_the_old_run_never_stops() {
+        let mut replace = runs(Cron { overlap: Overlap::Replace, deadline: Some(Duration::from_secs(5)), ..hourly() });
+        let old = BTreeSet::from([10 * HOUR]);
+        let wait = GRACE_S + KILL_TIME_S;
+        assert_eq!(replace.judge(11 * HOUR, &old, &old, &[], GRACE_S).again, Some(11 * HOUR + wait));
+        assert!(open(&mut replace, 11, wait - 1, &[10], &[]).is_empty());
+        assert_eq!(open(&mut replace, 11, wait, &[10], &[]), [11]);
     }
 
     #[test]
@@ -317,7 +348,7 @@ mod tests {
         assert_eq!(open(&mut forbid, 11, 0, &[8], &ended), [11]);
         // The old run's node has died, and no other node continues that run.
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
-        forbid.judge(10 * HOUR, BTreeSet::from([8 * HOUR]), &BTreeSet::new(), &[]);
+        forbid.judge(10 * HOUR, &BTreeSet::from([8 * HOUR]), &BTreeSet::new(), &[], GRACE_S);
         assert_eq!(forbid.open, BTreeSet::from([10 * HOUR]));
     }
 

@@ -2,6 +2,18 @@
 
 use crate::search::story::{Crash, Cut, DiskState, Order, Start, Story, ms};
 
+/// The checks fall into the time that the replaced run takes to stop.
+#[test]
+fn replacing_cron_run_starts_after_the_old_one_has_stopped() -> Result<(), String> {
+    Story::cluster(1)
+        .service(
+            "{name: long, replicas: 1, finish-after: 70s, stop: 7s, schedule: {cron: '* * * * *', overlap: replace}}",
+        )
+        .at("5s")
+        .deploy([0])
+        .settle("659035ms", [0])
+}
+
 stories! {
     /// A run is due during a partition, and both sides execute it because neither knows of the other. After the heal,
     /// the next run executes once and without overlap, and no run is repeated.

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
-use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCondition, ServiceKey};
+use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCondition, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
@@ -454,6 +454,9 @@ impl Node {
         self.journal.touch_allocation(self.me, id);
         let before = self.view.set_allocation(self.me, id, None);
         self.names.on_allocation(self.me, before.as_deref(), None);
+        if matches!(own.record.replica.slot, Slot::Run(..)) {
+            self.crons.mark(&own.record.replica.service);
+        }
         if !planted(Bug::ClaimLeftBehind) {
             self.owned.staged.insert(RecordId::allocation(self.me, id), None);
         }
