@@ -21,7 +21,7 @@ use crate::dates::Dates;
 
 /// The maximum number of overlapping runs, so that runs that never end do not pile up.
 pub(crate) const MOST_RUNS: usize = 64;
-/// How long a run waits for the one that it replaces, beyond the grace period. A guess: enough for the kill and its
+/// How long a run waits for the one that it replaces, beyond its time to stop. A guess: enough for the kill and its
 /// news. The wait has an end, so that a process which cannot be killed does not stop the schedule.
 const KILL_TIME_S: u64 = 10;
 
@@ -41,6 +41,10 @@ struct Runs {
     open: BTreeSet<u64>,
     /// Runs that were due earlier than this have been replaced.
     replaced: u64,
+    /// The newest replaced run that was still active, and when the wait for it ends.
+    stopping: (u64, u64),
+    /// True while the open run waits for that one.
+    is_waiting: bool,
     /// Runs that were due before this count as ended, even without finish records.
     floor: u64,
     /// When the next run is due, as of the last evaluation.
@@ -101,7 +105,7 @@ impl Runs {
         let may_begin = |run: u64| is_fresh(run) && !is_over(run);
         // A run from an earlier deploy is not open, but may still be running.
         let is_free = open.is_empty() && !going.iter().any(|run| *run > self.floor && !is_over(*run));
-        let mut wait_end = None;
+        let was_waiting = core::mem::take(&mut self.is_waiting);
         match self.cron.overlap {
             Overlap::Allow => {
                 let places = MOST_RUNS.saturating_sub(open.len());
@@ -121,19 +125,31 @@ impl Runs {
                 open.retain(|run| Some(*run) == newest);
                 open.extend(latest.filter(|run| Some(*run) == newest && may_begin(*run)));
 
-                let end = self.replaced.saturating_add(grace_s).saturating_add(KILL_TIME_S);
-                let is_stopping = going.range(..self.replaced).any(|run| !is_over(*run));
-                if is_stopping && now < end && !claimed.contains(&self.replaced) {
-                    self.begun.append(&mut open);
-                    wait_end = Some(end);
+                let previous = going.range(..self.replaced).rfind(|run| !is_over(**run));
+                self.is_waiting = previous.is_some_and(|run| self.await_stop(*run, now, grace_s))
+                    && !claimed.contains(&self.replaced);
+                if self.is_waiting {
+                    self.begun.extend(&open);
                 }
             }
         }
         let ends = open.iter().filter(|run| !self.begun.contains(run)).filter_map(|run| Some(run + window?));
+        let wait_end = self.is_waiting.then_some(self.stopping.1);
         let again = ends.filter(|at| *at > now).chain(next).chain(wait_end).min();
         self.next = next;
         let old = core::mem::replace(&mut self.open, open.clone());
-        RunChanges { touched: &old ^ &open, again }
+        let touched = if was_waiting == self.is_waiting { &old ^ &open } else { &old | &open };
+        RunChanges { touched, again }
+    }
+
+    /// Begins the wait for a replaced run, once for each run. Returns true while that wait lasts.
+    fn await_stop(&mut self, run: u64, now: u64, grace_s: u64) -> bool {
+        if run > self.stopping.0 {
+            // `pre_stop` and the signal each get the grace period.
+            self.stopping = (run, now.saturating_add(grace_s.saturating_mul(2)).saturating_add(KILL_TIME_S));
+        }
+        let (awaited, end) = self.stopping;
+        run == awaited && now < end
     }
 
     /// The runs that have come due, newest first. With `MissedPolicy::RunOnce`, only the newest.
@@ -156,7 +172,17 @@ impl View {
             None => {
                 let begun = BTreeSet::new();
                 let open = BTreeSet::new();
-                let runs = Runs { cron, dates: Dates::of(&cron), begun, open, replaced: 0, floor: 0, next: None };
+                let runs = Runs {
+                    cron,
+                    dates: Dates::of(&cron),
+                    begun,
+                    open,
+                    replaced: 0,
+                    stopping: (0, 0),
+                    is_waiting: false,
+                    floor: 0,
+                    next: None,
+                };
                 self.crons.0.insert(service.clone(), runs);
             }
         }
@@ -211,6 +237,11 @@ impl View {
         self.crons.0.get(service).is_some_and(|runs| runs.open.contains(&due))
     }
 
+    /// True while a service's open run waits for the stop of the run that it replaces.
+    pub(super) fn awaits_replaced_run(&self, service: &ServiceKey) -> bool {
+        self.crons.0.get(service).is_some_and(|runs| runs.is_waiting)
+    }
+
     /// True if a later run replaces this one.
     pub(crate) fn is_replaced(&self, service: &ServiceKey, due: u64) -> bool {
         self.crons.0.get(service).is_some_and(|runs| runs.cron.overlap == Overlap::Replace && due < runs.replaced)
@@ -258,7 +289,17 @@ mod tests {
     fn runs(cron: Cron) -> Runs {
         let begun = BTreeSet::new();
         let open = BTreeSet::new();
-        Runs { cron, dates: Dates::of(&cron), begun, open, replaced: 0, floor: 0, next: None }
+        Runs {
+            cron,
+            dates: Dates::of(&cron),
+            begun,
+            open,
+            replaced: 0,
+            stopping: (0, 0),
+            is_waiting: false,
+            floor: 0,
+            next: None,
+        }
     }
 
     fn hourly() -> Cron {
@@ -321,21 +362,28 @@ mod tests {
         assert_eq!(open(&mut forbid, 12, 0, &[], &ended), [12]);
         let mut replace = runs(Cron { overlap: Overlap::Replace, ..hourly() });
         assert_eq!(open(&mut replace, 10, 5, &[10], &[]), [10]);
-        assert!(open(&mut replace, 11, 0, &[10], &[]).is_empty());
-        assert_eq!(open(&mut replace, 11, 1, &[], &[]), [11]);
+        assert_eq!(open(&mut replace, 11, 0, &[10], &[]), [11]);
         assert_eq!(replace.replaced, 11 * HOUR);
         // A node with a fast clock has claimed the next run, which replaces this one.
         assert_eq!(open(&mut replace, 11, 3_590, &[12], &[]), [12]);
     }
 
     #[test]
-    fn replacing_run_opens_past_its_deadline_if_the_old_run_never_stops() {
+    fn run_that_never_stops_delays_only_one_replacing_run() {
         let mut replace = runs(Cron { overlap: Overlap::Replace, deadline: Some(Duration::from_secs(5)), ..hourly() });
         let old = BTreeSet::from([10 * HOUR]);
-        let wait = GRACE_S + KILL_TIME_S;
+        let wait = 2 * GRACE_S + KILL_TIME_S;
         assert_eq!(replace.judge(11 * HOUR, &old, &old, &[], GRACE_S).again, Some(11 * HOUR + wait));
-        assert!(open(&mut replace, 11, wait - 1, &[10], &[]).is_empty());
-        assert_eq!(open(&mut replace, 11, wait, &[10], &[]), [11]);
+
+        let mut is_waiting = |hour, seconds, active: &[u64]| {
+            assert_eq!(open(&mut replace, hour, seconds, active, &[]), [hour], "the deadline does not close it");
+            replace.is_waiting
+        };
+        assert!(is_waiting(11, wait - 1, &[10]));
+        assert!(!is_waiting(11, wait, &[10]));
+        assert!(is_waiting(12, 0, &[10, 11]));
+        assert!(!is_waiting(12, 1, &[10]));
+        assert!(!is_waiting(13, 0, &[10]));
     }
 
     #[test]

@@ -21,13 +21,13 @@ use crate::map::{NetworkMap, Replica};
 /// The TCP port of a host's pool address that probes connect to. The host's firewall resets the connection, so the
 /// answer needs no agent, and comes from hosts that ignore pings.
 pub const PROBE_PORT: u16 = 9;
-/// How long a probe waits for its answer. TCP repeats a lost first packet after one second.
+/// How long a probe waits for its answer, over all its attempts.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The shortest pause between two routine probes of one host.
 const PERIOD: Duration = Duration::from_secs(2);
 /// The mean pause between two routine probes of any hosts. It lengthens the period in a large cluster.
 const SPACING: Duration = Duration::from_millis(100);
-/// The most probes that wait for an answer. Each holds a socket.
+/// The most probes that wait for an answer. Each holds up to two sockets.
 const MAX_IN_FLIGHT: usize = 256;
 /// A host is silent after this many missed probes in a row. A suspicion of its node counts as one.
 const SILENT_AFTER: u8 = 2;
