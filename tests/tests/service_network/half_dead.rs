@@ -126,6 +126,23 @@ fn kill(host: &Machine, container: &Container) {
 }
 
 #[test]
+fn container_whose_engine_dies_during_its_start_does_not_run_unseen() {
+    if !can_run("container_whose_engine_dies_during_its_start_does_not_run_unseen") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    let service = "{image: busybox, pull_policy: never, command: sleep 4711, post_start: [{command: sleep 4711}]}";
+    host.write("/root/shop/compose.yaml", format!("services: {{web: {service}}}"));
+    host.sh("cd shop; dunlin deploy");
+    let count_processes = || host.sh("pgrep -fx 'sleep 4711' || :").lines().count();
+    expect("the container and its hook", &2, count_processes);
+
+    host.stop("engine", Signal::SIGKILL);
+    expect("their end", &0, count_processes);
+}
+
+#[test]
 fn container_that_ends_under_a_dead_engine_is_not_shown_as_ready() {
     if !can_run("container_that_ends_under_a_dead_engine_is_not_shown_as_ready") {
         return;

@@ -254,7 +254,7 @@ pub(crate) async fn wait_for_news(lease: &mut Option<Lease>) -> GuardNews {
 /// Kills a container as its guard would.
 pub(crate) async fn kill_now(container: &str) {
     let container = container.to_owned();
-    // The result does not matter, because the container is also killed through the engine.
+    // The result does not matter, because the container is also killed through the engine, once that answers.
     let _whether_it_ran = blocking(move || Ok(reap::kill_container(&container))).await;
 }
 

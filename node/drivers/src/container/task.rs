@@ -278,6 +278,10 @@ impl ContainerTask {
             return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns }));
         }
         let is_gone = self.engine.remove(&id).await;
+        if !is_gone {
+            // An engine that has died during the start may have left it running, and nothing would watch it.
+            guard::kill_now(&id).await;
+        }
         match &mut lease {
             Some(lease) if is_gone => lease.release().await,
             // The engine may still start it. So keep the guard, and report nothing until the lease has expired.
