@@ -52,7 +52,7 @@ pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
     let line = world.scenario.services.iter().find(is_of);
     let model = line.and_then(|line| line.model.as_ref()?.mode.cron().copied());
     let cron = line.and_then(|line| line.cron).or(model);
-    let is_forbidden = cron.is_some_and(|cron| cron.overlap == Overlap::Forbid);
+    let is_forbidden = cron.is_some_and(|cron| cron.overlap != Overlap::Allow);
     if others > 0 && is_forbidden {
         world.truth.figures.overlaps += 1;
         world.truth.figures.record_case("overlaps", world.now, Subjects::of_replica(replica, []), replica);

@@ -2,16 +2,16 @@
 
 use crate::search::story::{Crash, Cut, DiskState, Order, Start, Story, ms};
 
-/// The checks fall into the time that the replaced run takes to stop.
 #[test]
 fn replacing_cron_run_starts_after_the_old_one_has_stopped() -> Result<(), String> {
     Story::cluster(1)
         .service(
             "{name: long, replicas: 1, finish-after: 70s, stop: 7s, schedule: {cron: '* * * * *', overlap: replace}}",
         )
+        .limits("{overlaps: 0, lost-runs: 0}")
         .at("5s")
         .deploy([0])
-        .settle("659035ms", [0])
+        .settle("200s", [0])
 }
 
 stories! {
