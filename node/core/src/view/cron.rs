@@ -79,6 +79,20 @@ pub(crate) struct RunChanges {
 }
 
 impl Runs {
+    fn new(cron: Cron) -> Self {
+        Self {
+            cron,
+            dates: Dates::of(&cron),
+            begun: BTreeSet::new(),
+            open: BTreeSet::new(),
+            replaced: 0,
+            stopping: (0, 0),
+            is_waiting: false,
+            floor: 0,
+            next: None,
+        }
+    }
+
     /// Recomputes the open runs. `claimed` has the runs with any claim, `going` those still active on a live node, and
     /// `ended` the ended runs, newest first. A run gets `grace_s` seconds to stop.
     fn judge(
@@ -170,20 +184,7 @@ impl View {
             Some(runs) if runs.cron.has_same_schedule(&cron) => runs.cron = cron,
             Some(runs) => (runs.cron, runs.dates) = (cron, Dates::of(&cron)),
             None => {
-                let begun = BTreeSet::new();
-                let open = BTreeSet::new();
-                let runs = Runs {
-                    cron,
-                    dates: Dates::of(&cron),
-                    begun,
-                    open,
-                    replaced: 0,
-                    stopping: (0, 0),
-                    is_waiting: false,
-                    floor: 0,
-                    next: None,
-                };
-                self.crons.0.insert(service.clone(), runs);
+                self.crons.0.insert(service.clone(), Runs::new(cron));
             }
         }
     }
@@ -286,22 +287,6 @@ mod tests {
     const GRACE_S: u64 = 30;
     const HOUR: u64 = 3_600;
 
-    fn runs(cron: Cron) -> Runs {
-        let begun = BTreeSet::new();
-        let open = BTreeSet::new();
-        Runs {
-            cron,
-            dates: Dates::of(&cron),
-            begun,
-            open,
-            replaced: 0,
-            stopping: (0, 0),
-            is_waiting: false,
-            floor: 0,
-            next: None,
-        }
-    }
-
     fn hourly() -> Cron {
         let since = Hlc::from_wall(Wall((9 * HOUR + 1) * 1_000));
         Cron::of(parse("@hourly").expect("a calendar"), Job { since, ..Job::default() })
@@ -319,7 +304,7 @@ mod tests {
 
     #[test]
     fn run_due_before_deploy_is_skipped() {
-        let mut runs = runs(hourly());
+        let mut runs = Runs::new(hourly());
         assert!(open(&mut runs, 9, 5, &[], &[]).is_empty());
         assert_eq!(runs.next, Some(10 * HOUR));
         assert_eq!(open(&mut runs, 10, 0, &[], &[]), [10]);
@@ -328,10 +313,10 @@ mod tests {
 
     #[test]
     fn only_latest_missed_run_is_caught_up() {
-        let mut every = runs(hourly());
+        let mut every = Runs::new(hourly());
         assert_eq!(open(&mut every, 15, 1_800, &[], &[]), [15]);
         let deadline = Some(Duration::from_secs(600));
-        let mut soon = runs(Cron { deadline, ..hourly() });
+        let mut soon = Runs::new(Cron { deadline, ..hourly() });
         assert!(open(&mut soon, 15, 1_800, &[], &[]).is_empty());
         assert_eq!(open(&mut soon, 16, 599, &[], &[]), [16]);
         // A started run stays open past its deadline on every node that has seen its claim.
@@ -343,24 +328,24 @@ mod tests {
     #[test]
     fn missed_skip_applies_deadline_to_each_run() {
         let deadline = Some(Duration::from_secs(2 * HOUR));
-        let mut both = runs(Cron { missed: MissedPolicy::Skip, deadline, ..hourly() });
+        let mut both = Runs::new(Cron { missed: MissedPolicy::Skip, deadline, ..hourly() });
         assert_eq!(open(&mut both, 15, 1_800, &[], &[]), [14, 15]);
-        let mut grace = runs(Cron { missed: MissedPolicy::Skip, ..hourly() });
+        let mut grace = Runs::new(Cron { missed: MissedPolicy::Skip, ..hourly() });
         assert_eq!(open(&mut grace, 15, 59, &[], &[]), [15]);
         assert!(open(&mut grace, 15, 60, &[], &[]).is_empty());
     }
 
     #[test]
     fn overlap_policy_allows_skips_or_replaces_run() {
-        let mut allow = runs(hourly());
+        let mut allow = Runs::new(hourly());
         assert_eq!(open(&mut allow, 11, 0, &[10], &[]), [10, 11]);
-        let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
+        let mut forbid = Runs::new(Cron { overlap: Overlap::Forbid, ..hourly() });
         assert_eq!(open(&mut forbid, 11, 0, &[10], &[]), [10]);
         // The run ends at 11:30, so the 11:00 run is skipped regardless of the `missed` policy.
         let ended = [(10, 11 * HOUR + 1_800)];
         assert!(open(&mut forbid, 11, 1_801, &[], &ended).is_empty());
         assert_eq!(open(&mut forbid, 12, 0, &[], &ended), [12]);
-        let mut replace = runs(Cron { overlap: Overlap::Replace, ..hourly() });
+        let mut replace = Runs::new(Cron { overlap: Overlap::Replace, ..hourly() });
         assert_eq!(open(&mut replace, 10, 5, &[10], &[]), [10]);
         assert_eq!(open(&mut replace, 11, 0, &[10], &[]), [11]);
         assert_eq!(replace.replaced, 11 * HOUR);
@@ -370,7 +355,8 @@ mod tests {
 
     #[test]
     fn run_that_never_stops_delays_only_one_replacing_run() {
-        let mut replace = runs(Cron { overlap: Overlap::Replace, deadline: Some(Duration::from_secs(5)), ..hourly() });
+        let mut replace =
+            Runs::new(Cron { overlap: Overlap::Replace, deadline: Some(Duration::from_secs(5)), ..hourly() });
         let old = BTreeSet::from([10 * HOUR]);
         let wait = 2 * GRACE_S + KILL_TIME_S;
         assert_eq!(replace.judge(11 * HOUR, &old, &old, &[], GRACE_S).again, Some(11 * HOUR + wait));
@@ -388,21 +374,21 @@ mod tests {
 
     #[test]
     fn overlap_forbid_waits_for_run_of_earlier_deploy() {
-        assert_eq!(open(&mut runs(hourly()), 10, 0, &[8], &[]), [10]);
-        let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
+        assert_eq!(open(&mut Runs::new(hourly()), 10, 0, &[8], &[]), [10]);
+        let mut forbid = Runs::new(Cron { overlap: Overlap::Forbid, ..hourly() });
         assert!(open(&mut forbid, 10, 0, &[8], &[]).is_empty());
         let ended = [(8, 10 * HOUR + 1_800)];
         assert!(open(&mut forbid, 10, 1_801, &[8], &ended).is_empty());
         assert_eq!(open(&mut forbid, 11, 0, &[8], &ended), [11]);
         // The old run's node has died, and no other node continues that run.
-        let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
+        let mut forbid = Runs::new(Cron { overlap: Overlap::Forbid, ..hourly() });
         forbid.judge(10 * HOUR, &BTreeSet::from([8 * HOUR]), &BTreeSet::new(), &[], GRACE_S);
         assert_eq!(forbid.open, BTreeSet::from([10 * HOUR]));
     }
 
     #[test]
     fn run_older_than_history_is_not_repeated() {
-        let mut runs = runs(Cron { history: 2, ..hourly() });
+        let mut runs = Runs::new(Cron { history: 2, ..hourly() });
         assert_eq!(open(&mut runs, 10, 0, &[10], &[]), [10]);
         let ended = [(12, 12 * HOUR + 9), (13, 13 * HOUR + 9)];
         assert!(open(&mut runs, 13, 60, &[10, 11], &ended).is_empty());
@@ -411,7 +397,7 @@ mod tests {
 
     #[test]
     fn runs_started_early_by_fast_clock_do_not_block_earlier_runs() {
-        let mut runs = runs(Cron { history: 2, ..hourly() });
+        let mut runs = Runs::new(Cron { history: 2, ..hourly() });
         let early = [(14, 10 * HOUR + 9), (15, 10 * HOUR + 99)];
         assert_eq!(open(&mut runs, 11, 0, &[], &early), [11]);
         assert!(open(&mut runs, 14, 0, &[], &early).is_empty(), "it has been run");
@@ -424,7 +410,7 @@ mod tests {
 
     #[test]
     fn overlapping_runs_are_capped() {
-        let mut runs = runs(hourly());
+        let mut runs = Runs::new(hourly());
         let claimed: Vec<u64> = (10..10 + MOST_RUNS as u64).collect();
         let now = 10 + MOST_RUNS as u64;
         assert_eq!(open(&mut runs, now, 0, &claimed, &[]).len(), MOST_RUNS);
