@@ -39,10 +39,21 @@ pub(crate) fn loopback(last: u8) -> SocketAddr {
 }
 
 pub(crate) async fn start(keys: NodeKeys, credentials: Credentials, bind: SocketAddr, generation: u64) -> Node {
+    start_with_uptime(keys, credentials, bind, generation, Duration::ZERO).await
+}
+
+/// Starts a node whose agent has already run for `uptime`.
+pub(crate) async fn start_with_uptime(
+    keys: NodeKeys,
+    credentials: Credentials,
+    bind: SocketAddr,
+    generation: u64,
+    uptime: Duration,
+) -> Node {
     let (sender, events) = mpsc::channel(1_024);
     let generation = Generation(generation);
-    let config =
-        NetConfig { bind, keys: keys.clone(), credentials: credentials.clone(), generation, since: Instant::now() };
+    let since = Instant::now().checked_sub(uptime).unwrap();
+    let config = NetConfig { bind, keys: keys.clone(), credentials: credentials.clone(), generation, since };
     let net = Net::start(config, sender).await.unwrap();
     Node { keys, credentials, net, events }
 }

@@ -8,7 +8,9 @@ use dunlin_gossip::limits::{MAX_FRAME, MAX_PACKET};
 use dunlin_test_host::wait::until_true;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::tests::cluster::{DEADLINE, admitted, enrol, founder, loopback, start, start_cluster, two};
+use crate::tests::cluster::{
+    DEADLINE, admitted, enrol, founder, loopback, start, start_cluster, start_with_uptime, two,
+};
 use crate::{AgentPhase, DuplicateCheck, NetError, NetEvent, NodeKeys};
 
 #[tokio::test]
@@ -428,8 +430,10 @@ async fn dialling_oneself_is_distinguished_from_a_duplicate_node() {
 
 #[tokio::test]
 async fn duplicate_node_with_the_longer_uptime_wins() {
-    let mut nodes = start_cluster(2).await;
-    let earlier = nodes.remove(0);
+    // The dialled agent ages while the check travels, so the lead must exceed the time that a check can take.
+    let (keys, credentials) = founder();
+    let earlier = start_with_uptime(keys, credentials, loopback(1), 1, DEADLINE).await;
+    earlier.net.update_peer(&earlier.admitted());
     // The later agent has the higher generation, as it would with a different clock.
     let mut later = start(earlier.keys.clone(), earlier.credentials.clone(), loopback(4), 9).await;
     later.net.update_peer(&earlier.admitted());
