@@ -139,7 +139,8 @@ impl Runs {
                 open.retain(|run| Some(*run) == newest);
                 open.extend(latest.filter(|run| Some(*run) == newest && may_begin(*run)));
 
-                let previous = going.range(..self.replaced).rfind(|run| !is_over(**run));
+                // A run has ended at its first failed slot, but its other slots may still be stopping.
+                let previous = going.range(..self.replaced).next_back();
                 self.is_waiting = previous.is_some_and(|run| self.await_stop(*run, now, grace_s))
                     && !claimed.contains(&self.replaced);
                 if self.is_waiting {
@@ -370,6 +371,16 @@ mod tests {
         assert!(is_waiting(12, 0, &[10, 11]));
         assert!(!is_waiting(12, 1, &[10]));
         assert!(!is_waiting(13, 0, &[10]));
+    }
+
+    #[test]
+    fn replacing_run_waits_for_the_other_slots_of_a_failed_run() {
+        let mut replace = Runs::new(Cron { overlap: Overlap::Replace, ..hourly() });
+        let failed = [(10, 10 * HOUR + 5)];
+        open(&mut replace, 11, 0, &[10], &failed);
+        assert!(replace.is_waiting);
+        open(&mut replace, 11, 1, &[], &failed);
+        assert!(!replace.is_waiting);
     }
 
     #[test]
