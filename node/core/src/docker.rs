@@ -53,7 +53,7 @@ impl Program {
 pub struct Client {
     /// The service.
     pub service: ServiceKey,
-    /// True for [`DockerView::Cluster`], and false for [`DockerView::Networks`].
+    /// True for `DockerView::Cluster`, and false for `DockerView::Networks`.
     ///
     /// [`DockerView::Networks`]: dunlin_gossip::model::DockerView::Networks
     pub sees_all: bool,

@@ -77,7 +77,7 @@ impl Node {
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }
 
-    /// Makes an allocation ready if it has waited for [`MIN_UPTIME`](crate::allocation::uptime::MIN_UPTIME).
+    /// Makes an allocation ready if it has waited for `MIN_UPTIME`.
     pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.uptime.take_due(now) && own.record.phase == Phase::Running && !own.killing && !own.is_paused {

@@ -1,7 +1,7 @@
 //! Drives this node's allocations: turns driver events and timers into phases, records and driver commands.
 //!
-//! Every transition goes through the table in [`state`](super::state). Changes that other nodes act on (readiness, a
-//! released claim) are published in the same call. Purely informational changes follow within a second.
+//! Every transition goes through the table in [`crate::allocation::state`]. Changes that other nodes act on
+//! (readiness, a released claim) are published in the same call. Purely informational changes follow within a second.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
