@@ -145,6 +145,7 @@ step_other-tests() {
 
 # Each ignored test of a package, such as the long models of cuts and copies
 step_models() {
+  install_tools
   install_from_conda traefik
   # The functions `act_as_...` are child processes of other tests.
   cargo test --workspace --locked --lib --bins --no-fail-fast -- --ignored --skip act_as_
