@@ -4,6 +4,8 @@ use std::process::Command;
 
 use rustix::fs::{IFlags, inotify};
 
+use rustix::fs::{FallocateFlags, fallocate};
+
 use super::disks::{mount_tmpfs, with_own_mounts};
 use super::exact::Trial;
 use super::exact::gaps::assert_right_gaps;
@@ -98,6 +100,21 @@ fn hundred_thousand_gaps_on_xfs_are_states_that_existed() {
 }
 
 #[test]
+fn hole_or_zeroed_range_on_ext4_stops_the_tail() {
+    with_file_system("hole_or_zeroed_range_on_ext4_stops_the_tail", "ext4", |hosts| {
+        let file = write_blocks(&hosts.path("original/table"), 2);
+        let mut sender = hosts.connect();
+        sender.wants_tail = true;
+        for (offset, mode) in [(0, FallocateFlags::PUNCH_HOLE), (8, FallocateFlags::ZERO_RANGE)] {
+            make_cut(&mut sender);
+            fallocate(&file, mode | FallocateFlags::KEEP_SIZE, offset, 8).unwrap();
+            assert!(!sender.seek_gap().unwrap(), "{mode:?}");
+            assert!(!sender.has_tail(), "{mode:?}");
+        }
+    });
+}
+
+#[test]
 fn data_on_btrfs_has_no_tail() {
     with_file_system("data_on_btrfs_has_no_tail", "btrfs", |hosts| {
         let mut sender = hosts.connect();
@@ -175,7 +192,7 @@ fn file_is_cloned_until_its_disk_is_short_of_room() {
 
         let room = rustix::fs::fstatvfs(&ballast).unwrap();
         let length = room.f_bavail * room.f_frsize - 400 * BLOCK;
-        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+        fallocate(&ballast, FallocateFlags::empty(), 0, length).unwrap();
         mapped.write(0, b"new");
         make_cut(&mut sender);
         assert_eq!(count_clones(hosts), clones);
@@ -288,7 +305,7 @@ fn clones_of_all_roots_count_against_the_free_room() {
         let ballast = File::create(hosts.path("ballast")).unwrap();
         let room = rustix::fs::fstatvfs(&ballast).unwrap();
         let length = room.f_bavail * room.f_frsize - 800 * BLOCK;
-        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+        fallocate(&ballast, FallocateFlags::empty(), 0, length).unwrap();
 
         let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
         sender.clones_from = |_| BLOCK;

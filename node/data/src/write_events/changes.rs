@@ -12,7 +12,7 @@ pub(super) enum Change {
     /// The blocks from this offset on were freed. XFS also reports this for unused blocks beyond the end.
     FreeFrom(u64),
     Unknown,
-    /// Changes without an event may follow: the file was mapped, or a direct write has begun whose end has no event.
+    /// Changes without an event may follow: the file was mapped, or an operation has begun whose end has no event.
     Unseen,
 }
 

@@ -42,9 +42,16 @@ impl Kind {
 /// How to read an event. `F` names a field or locates it.
 #[derive(Clone, Copy, Debug)]
 enum Meaning<F> {
-    Write { offset: F, length: F },
-    DirectCompletion { offset: F, result: F },
-    DirectSubmission,
+    Write {
+        offset: F,
+        length: F,
+    },
+    DirectCompletion {
+        offset: F,
+        result: F,
+    },
+    /// The change follows at any time, and waiting for the file's lock does not wait for it.
+    Announcement,
     FreeFrom(F),
     Unknown,
 }
@@ -72,8 +79,9 @@ const EXT4: &[Tracepoint] = &[
     write("ext4/ext4_write_end", "pos", "len"),
     write("ext4/ext4_journalled_write_end", "pos", "len"),
     unknown("ext4/ext4_truncate_exit"),
-    unknown("ext4/ext4_punch_hole"),
-    unknown("ext4/ext4_zero_range"),
+    // Linux 6.1 reports these two before it takes the lock. If they cover no whole block, no further event may follow.
+    Tracepoint { meaning: Meaning::Announcement, ..unknown("ext4/ext4_punch_hole") },
+    Tracepoint { meaning: Meaning::Announcement, ..unknown("ext4/ext4_zero_range") },
     unknown("ext4/ext4_collapse_range"),
     unknown("ext4/ext4_insert_range"),
     // The only sign of `EXT4_IOC_MOVE_EXT` on Linux 6.1. The filter drops evictions from the inode cache.
@@ -101,7 +109,7 @@ pub(super) const DIRECT: &[Tracepoint] = &[
     // The flags are `IOMAP_WRITE` and `IOMAP_DIRECT`.
     Tracepoint {
         filter: Some(c"flags & 1 && flags & 16"),
-        meaning: Meaning::DirectSubmission,
+        meaning: Meaning::Announcement,
         ..unknown("iomap/iomap_iter")
     },
 ];
@@ -175,7 +183,7 @@ impl Layout {
                 Meaning::DirectCompletion { offset: field(offset)?, result: field(result)? }
             }
             Meaning::FreeFrom(offset) => Meaning::FreeFrom(field(offset)?),
-            Meaning::DirectSubmission => Meaning::DirectSubmission,
+            Meaning::Announcement => Meaning::Announcement,
             Meaning::Unknown => Meaning::Unknown,
         };
         Some(Self {
@@ -215,7 +223,7 @@ impl Layout {
                 }
             }
             Meaning::FreeFrom(offset) => Change::FreeFrom(offset.read(event)?),
-            Meaning::DirectSubmission => Change::Unseen,
+            Meaning::Announcement => Change::Unseen,
             Meaning::Unknown => Change::Unknown,
         };
         for inode in &self.inodes {

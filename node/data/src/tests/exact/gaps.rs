@@ -3,6 +3,8 @@
 use std::os::fd::AsFd as _;
 use std::sync::mpsc;
 
+use rustix::fs::{FallocateFlags, fallocate};
+
 use super::*;
 use crate::copy::tests::Shadow;
 use crate::send::tail::Omission;
@@ -26,6 +28,15 @@ impl Write for Tap {
     }
 }
 
+/// Starts a sender that wants a tail. The receiver gets a copy of all bytes that it sends.
+fn start_tapped(hosts: &mut Hosts, writers: impl Writers + 'static) -> (Sender, mpsc::Receiver<Vec<u8>>) {
+    let stream = hosts.listen();
+    let (tap, sent) = mpsc::channel();
+    let mut sender = hosts.start(Channel::new(stream.try_clone().unwrap(), Tap(stream, tap)), writers).unwrap();
+    sender.wants_tail = true;
+    (sender, sent)
+}
+
 /// Starts from empty folders, and returns the first verdict that is not right, with the number of gaps before it.
 fn run_stream(hosts: &mut Hosts, count: u32, omission: Option<Omission>) -> Result<(), (Verdict, u32)> {
     hosts.join();
@@ -38,10 +49,7 @@ fn run_stream(hosts: &mut Hosts, count: u32, omission: Option<Omission>) -> Resu
     let mut rng = ChaCha8Rng::seed_from_u64(process.child.id().into());
     let mut steps = File::from(process.child.stdin.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap());
 
-    let stream = hosts.listen();
-    let (tap, sent) = mpsc::channel();
-    let mut sender = hosts.start(Channel::new(stream.try_clone().unwrap(), Tap(stream, tap)), process).unwrap();
-    sender.wants_tail = true;
+    let (mut sender, sent) = start_tapped(hosts, process);
     sender.omission = omission;
     sender.follows_from = Some(rng.random_range(1..16) * BLOCK);
 
@@ -121,6 +129,38 @@ fn gaps_are_states_that_existed() {
 #[ignore = "takes minutes in an emulator"]
 fn thousand_gaps_are_states_that_existed() {
     assert_right_gaps(&mut Hosts::new(), 1_000);
+}
+
+/// On Linux 6.1, ext4 reports a hole, then writes the dirty page, and only then takes the file's lock.
+#[test]
+fn copy_has_a_small_hole_that_was_punched_beside_a_tail() {
+    if lacks_root("copy_has_a_small_hole_that_was_punched_beside_a_tail") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    let file = write_blocks(&hosts.path("original/table"), 2);
+    let mut shadow = Shadow::new(&hosts.path("standby/shadow"));
+    let (mut sender, sent) = start_tapped(&mut hosts, Idle(vec![std::process::id()]));
+    sender.follows_from = Some(BLOCK);
+    make_cut(&mut sender);
+
+    for round in 1..=100 {
+        file.write_all_at(&[round; 8], 0).unwrap();
+        thread::scope(|scope| {
+            let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            let file = &file;
+            let puncher = scope.spawn(move || fallocate(file, mode, 0, 8).unwrap());
+            while !puncher.is_finished() && sender.has_tail() {
+                sender.seek_gap().unwrap();
+            }
+        });
+        if !sender.seek_gap().unwrap() {
+            make_cut(&mut sender);
+        }
+
+        shadow.apply(&sent.try_iter().collect::<Vec<_>>().concat());
+        assert_eq!(read_words(&hosts.path("standby/shadow/data/table"))[0], 0, "round {round}");
+    }
 }
 
 #[test]
