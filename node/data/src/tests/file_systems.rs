@@ -100,14 +100,17 @@ fn hundred_thousand_gaps_on_xfs_are_states_that_existed() {
 }
 
 #[test]
-fn hole_or_zeroed_range_on_ext4_stops_the_tail() {
-    with_file_system("hole_or_zeroed_range_on_ext4_stops_the_tail", "ext4", |hosts| {
+fn change_by_fallocate_on_ext4_stops_the_tail() {
+    with_file_system("change_by_fallocate_on_ext4_stops_the_tail", "ext4", |hosts| {
         let file = write_blocks(&hosts.path("original/table"), 2);
         let mut sender = hosts.connect();
         sender.wants_tail = true;
-        for (offset, mode) in [(0, FallocateFlags::PUNCH_HOLE), (8, FallocateFlags::ZERO_RANGE)] {
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        for mode in [punch, FallocateFlags::ZERO_RANGE, FallocateFlags::INSERT_RANGE, FallocateFlags::COLLAPSE_RANGE] {
+            // An empty cut would not end the doubt about the previous call.
+            fs::write(hosts.path("original/row"), format!("{mode:?}")).unwrap();
             make_cut(&mut sender);
-            fallocate(&file, mode | FallocateFlags::KEEP_SIZE, offset, 8).unwrap();
+            fallocate(&file, mode, 0, BLOCK).unwrap();
             assert!(!sender.seek_gap().unwrap(), "{mode:?}");
             assert!(!sender.has_tail(), "{mode:?}");
         }

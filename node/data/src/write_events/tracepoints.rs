@@ -70,6 +70,10 @@ const fn unknown(name: &'static str) -> Tracepoint {
     Tracepoint { name, inodes: &["ino"], meaning: Meaning::Unknown, filter: None, is_optional: false }
 }
 
+const fn announcement(name: &'static str) -> Tracepoint {
+    Tracepoint { meaning: Meaning::Announcement, ..unknown(name) }
+}
+
 const fn write(name: &'static str, offset: &'static str, length: &'static str) -> Tracepoint {
     Tracepoint { meaning: Meaning::Write { offset, length }, ..unknown(name) }
 }
@@ -79,11 +83,11 @@ const EXT4: &[Tracepoint] = &[
     write("ext4/ext4_write_end", "pos", "len"),
     write("ext4/ext4_journalled_write_end", "pos", "len"),
     unknown("ext4/ext4_truncate_exit"),
-    // Linux 6.1 reports these two before it takes the lock. If they cover no whole block, no further event may follow.
-    Tracepoint { meaning: Meaning::Announcement, ..unknown("ext4/ext4_punch_hole") },
-    Tracepoint { meaning: Meaning::Announcement, ..unknown("ext4/ext4_zero_range") },
-    unknown("ext4/ext4_collapse_range"),
-    unknown("ext4/ext4_insert_range"),
+    // Linux 6.1 reports these four before it takes the lock, and some ranges have no later event.
+    announcement("ext4/ext4_punch_hole"),
+    announcement("ext4/ext4_zero_range"),
+    announcement("ext4/ext4_collapse_range"),
+    announcement("ext4/ext4_insert_range"),
     // The only sign of `EXT4_IOC_MOVE_EXT` on Linux 6.1. The filter drops evictions from the inode cache.
     Tracepoint { filter: Some(c"len != 4294967295"), ..unknown("ext4/ext4_es_remove_extent") },
 ];
@@ -107,11 +111,7 @@ pub(super) const DIRECT: &[Tracepoint] = &[
         ..unknown("iomap/iomap_dio_complete")
     },
     // The flags are `IOMAP_WRITE` and `IOMAP_DIRECT`.
-    Tracepoint {
-        filter: Some(c"flags & 1 && flags & 16"),
-        meaning: Meaning::Announcement,
-        ..unknown("iomap/iomap_iter")
-    },
+    Tracepoint { filter: Some(c"flags & 1 && flags & 16"), ..announcement("iomap/iomap_iter") },
 ];
 
 #[derive(Clone, Copy, Debug)]
