@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use dunlin_atomic_file::ignore_missing;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +78,9 @@ impl Staging {
         }
         match fs::rename(&probe, folder.join(PROBE)) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => Err(CopyError::OtherMount(folder.to_owned())),
-            renamed => renamed.and_then(|()| fs::remove_dir(folder.join(PROBE))).at(folder),
+            // Another group may have replaced and removed this probe. All probes share one name, so that the next
+            // check removes one that a crash has left.
+            renamed => renamed.and_then(|()| ignore_missing(fs::remove_dir(folder.join(PROBE)))).at(folder),
         }
     }
 

@@ -139,6 +139,23 @@ fn destination_on_another_mount_is_found_beforehand() {
 }
 
 #[test]
+fn concurrent_checks_of_destinations_in_one_folder_all_succeed() {
+    let hosts = Hosts::new();
+    std::thread::scope(|scope| {
+        for group in 0..8 {
+            let staging = hosts.path(&format!("staging-{group}"));
+            let destination = hosts.path(&format!("volume-{group}/_data"));
+            scope.spawn(move || {
+                for _ in 0..500 {
+                    check_destination(&staging, &destination).unwrap();
+                }
+            });
+        }
+    });
+    assert_eq!(fs::read_dir(hosts.folder.path()).unwrap().count(), 1, "nothing is left behind");
+}
+
+#[test]
 fn file_with_many_names_counts_once() {
     let mut hosts = Hosts::new();
     write_blocks(&hosts.path("original/a"), 2);
