@@ -141,7 +141,7 @@ fn destination_on_another_mount_is_found_beforehand() {
 #[test]
 fn concurrent_checks_of_destinations_in_one_folder_all_succeed() {
     let hosts = Hosts::new();
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for group in 0..8 {
             let staging = hosts.path(&format!("staging-{group}"));
             let destination = hosts.path(&format!("volume-{group}/_data"));
