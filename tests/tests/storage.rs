@@ -11,6 +11,7 @@ mod moves;
 mod pauses;
 mod power;
 mod remedies;
+mod restores;
 mod spare_images;
 mod standby;
 mod support;

@@ -39,7 +39,7 @@ pub(super) fn read(host: &Machine) -> String {
 }
 
 /// Promotes the standby. A cluster of two cannot store the order twice, so the command's code says nothing.
-fn promote(host: &Machine) -> String {
+pub(super) fn promote(host: &Machine) -> String {
     let said = run(host, "/root", &["volume", "promote", "shop_data"]).unwrap_or_else(|said| said);
     assert!(said.contains("is now the home of /root/shop/uploads, shop_data"), "{said}");
     said

@@ -57,7 +57,8 @@ pub(super) fn promote(client: &Client, args: &VolumePromote) -> CommandResult {
         without: args.without.iter().map(|it| parse_name(it).0).collect(),
     };
     let promoted = client.send(StartPromotion, &body, SURVEY_TIMEOUT)?;
-    let volumes = volume_move::wait_for_renewal(&client.at_least(Some(promoted.written.hlc)), &before)?;
+    let client = client.at_least(Some(promoted.written.hlc));
+    let volumes = volume_move::wait_for_renewal(&client, &before, |after| after.node == promoted.to)?;
     for warning in &promoted.written.warnings {
         eprintln!("warning: {}", cell(warning));
     }

@@ -223,7 +223,7 @@ pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
         progress::with_progress(|| format!("restoring {name}"), || client.send(StartRestore, &body, READ_TIMEOUT))?;
     let done = match &written {
         Some(written) => {
-            let volumes = volume_move::wait_for_renewal(&client.at_least(Some(written.hlc)), &before)?;
+            let volumes = volume_move::wait_for_restore(client, &before, written)?;
             format!("restored {} to {state}; the data from before is a point now", volumes.join(", "))
         }
         None => format!("{} has {name} in {state}", to.unwrap_or_default()),

@@ -9,6 +9,7 @@ use dunlin_api::{
     CancelMove, ListMoves, ListVolumes, MoveBody, MoveProgress, MoveRow, StartMove, VolumeRow, WrittenBody,
 };
 use dunlin_core::text::bytes;
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ProtectionLevel, VolumeName};
 
 use super::volume::parse_name;
@@ -61,12 +62,35 @@ pub(super) fn run(client: &Client, args: &VolumeMove) -> CommandResult {
 }
 
 /// Waits until a promotion or a restore has given a volume a new home, and returns the volumes that it has covered.
-pub(super) fn wait_for_renewal(client: &Client, before: &VolumeRow) -> Result<Vec<String>, Failure> {
-    let followed = follow(client, &before.volume)?;
-    if find_home(client, &before.volume)?.is_none_or(|after| after.since_ms == before.since_ms) {
-        return Err(Failure::failed(format!("the order for {} was cancelled", before.volume)));
+/// Another command can end the order with a home of its own, which `is_ordered` must refuse.
+pub(super) fn wait_for_renewal(
+    client: &Client,
+    before: &VolumeRow,
+    is_ordered: impl Fn(&VolumeRow) -> bool,
+) -> Result<Vec<String>, Failure> {
+    let volume = &before.volume;
+    let followed = follow(client, volume)?;
+    let Some(after) = find_home(client, volume)?.filter(|after| after.since_ms != before.since_ms) else {
+        return Err(Failure::failed(format!("the order for {volume} was cancelled")));
+    };
+    if !is_ordered(&after) {
+        let problem = cell(&format!("{volume} has got a new home, {}, so this may have had no effect", after.node));
+        return Err(Failure::new(Kind::Failed, problem, "check its data, and repeat the command"));
     }
-    Ok(followed.map_or_else(|| vec![before.volume.clone()], |row| row.volumes))
+    Ok(followed.map_or_else(|| vec![volume.clone()], |row| row.volumes))
+}
+
+/// Waits until a restore has replaced a volume's data, and returns the volumes that it has covered.
+pub(super) fn wait_for_restore(
+    client: &Client,
+    before: &VolumeRow,
+    order: &WrittenBody,
+) -> Result<Vec<String>, Failure> {
+    // The order contains the stamp of its homes, so a later stamp is another command's.
+    let ordered_ms = Hlc(order.hlc).wall().0;
+    wait_for_renewal(&client.at_least(Some(order.hlc)), before, |after| {
+        after.node_id == before.node_id && after.since_ms <= ordered_ms
+    })
 }
 
 /// Cancels a move, and waits a moment for its source to confirm that.

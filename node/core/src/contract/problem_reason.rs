@@ -31,7 +31,7 @@ coded_enum! {
         "data-diverged" => DataDiverged,
         /// The answering node reaches no majority, so it does not know which host uses data with failover.
         "no-majority" => NoMajority,
-        /// The home of data is down. Its standby takes over, or an operator can promote it.
+        /// The home of data is down. Its standby takes over, or an operator promotes it or restores the data.
         "home-down" => HomeDown,
         /// A home has booted, and its services wait until it has heard from the standby.
         "standby-awaited" => StandbyAwaited,

@@ -52,7 +52,7 @@ pub(super) fn run(client: &Client, args: &args::BackupRestore) -> CommandResult 
     let title = format!("restoring {} of data", render::bytes(plan.data.iter().map(|data| data.bytes).sum()));
     let result = with_traffic(client, &body.location.target, &title, || fetch(client, &body))?;
     if let Some((order, before)) = result.order.as_ref().zip(before) {
-        volume_move::wait_for_renewal(&client.at_least(Some(order.hlc)), &before)?;
+        volume_move::wait_for_restore(client, &before, order)?;
     }
     if json {
         render::json(&result)?;

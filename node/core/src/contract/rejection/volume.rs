@@ -50,7 +50,8 @@ rejections! {
         "volume-cannot-promote" (BadRequest) {
             NoCopy { volume: VolumeName } =>
                 error("no node that is up has a whole copy of {}", volume.describe())
-                remedy("start its standby, or restore a backup and run `dunlin volume home`"),
+                remedy("start its home or standby; to go back to a point or a backup instead, stop the services, \
+                        run `dunlin volume home NAME NODE` for each volume and folder in it, and restore it"),
             HomeIsUp { volume: VolumeName, home: String, standby: String } =>
                 error("{home} is up, and a promotion would lose its last writes")
                 remedy("run `dunlin volume move {volume} {standby}`, which loses nothing"),

@@ -102,10 +102,12 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             Some(of_all(ProblemReason::HomeDown, text, &remedy))
         }
         _ if !view.is_up(group.home) && group.standby == Some(group.home) => None,
-        CopyState::Copying
-            if !view.is_up(group.home) && group.members.keys().any(|it| view.is_just_rolled_back(it)) =>
-        {
-            let text = format!("is on {home}, which went down during a rollback; {standby} is its standby");
+        CopyState::Copying if !view.is_up(group.home) => {
+            let text = if group.members.keys().any(|it| view.is_just_rolled_back(it)) {
+                format!("is on {home}, which went down during a rollback; {standby} is its standby")
+            } else {
+                format!("is on {home}, which went down before its copy on {standby} was complete")
+            };
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
         }
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {

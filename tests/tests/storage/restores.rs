@@ -1,0 +1,74 @@
+//! The home loses power during a restore, or before its standby has the restored data.
+
+use std::process::Stdio;
+
+use dunlin_tests::cluster::text;
+use dunlin_tests::site::{Site, can_run};
+
+use super::standby::{deploy_shop, promote, read, wait_for_problem, write};
+use super::support::{inside, run, until_shown, wait_for_writes};
+
+/// The point of [`start_with_point`] needs minutes to leave a host with this limit.
+const SLOW_DOWN: &str = "tc qdisc add dev eth0 root tbf rate 1mbit burst 64kb latency 20ms";
+
+/// Starts two hosts. Also returns the command that restores a point with the row `one` and a large file.
+fn start_with_point() -> (Site, String) {
+    let site = Site::start(2);
+    let home = &site.hosts[0];
+    deploy_shop(&site);
+    inside(home, "shop/db", "head -c 30000000 /dev/urandom >/data/noise");
+    wait_for_writes(home, "shop_data");
+    let point = home.sh("dunlin volume history shop_data --save --json | jq -r '.points | max_by(.at_ms).id'");
+
+    inside(home, "shop/db", "rm /data/noise");
+    write(home, "two");
+    wait_for_writes(home, "shop_data");
+    (site, format!("dunlin volume restore shop_data --point {point}"))
+}
+
+#[test]
+fn restore_fails_if_a_promotion_overtakes_it() {
+    if !can_run("restore_fails_if_a_promotion_overtakes_it") {
+        return;
+    }
+    let (mut site, restore) = start_with_point();
+    site.hosts[1].sh(SLOW_DOWN);
+    let restoring = site.hosts[1].command("/root", "sh").args(["-c", &restore]).stderr(Stdio::piped()).spawn().unwrap();
+    until_shown(&site.hosts[0], &["volume", "ls"], "MOVING");
+
+    site.cut_power(0);
+    let standby = &site.hosts[1];
+    wait_for_problem(standby, "home-down", true);
+    promote(standby);
+
+    assert_eq!(read(standby), "one two / one two");
+    let output = restoring.wait_with_output().unwrap();
+    assert!(!output.status.success());
+    assert!(text(&output.stderr).contains("shop_data has got a new home, h2"), "{output:?}");
+}
+
+#[test]
+fn messages_lead_to_the_point_if_the_home_is_lost_just_after_its_restore() {
+    if !can_run("messages_lead_to_the_point_if_the_home_is_lost_just_after_its_restore") {
+        return;
+    }
+    let (mut site, restore) = start_with_point();
+    site.hosts[0].sh(SLOW_DOWN);
+    site.hosts[1].sh(&restore);
+    until_shown(&site.hosts[1], &["volume", "ls"], "copying");
+
+    site.cut_power(0);
+    let standby = &site.hosts[1];
+    until_shown(standby, &["problems"], "dunlin volume promote");
+    let refusal = run(standby, "/root", &["volume", "promote", "shop_data"]).unwrap_err();
+    assert!(refusal.contains("`dunlin volume home NAME NODE` for each"), "{refusal}");
+
+    // A cluster of two cannot store these writes twice, so their codes say nothing.
+    let said = standby.sh(&format!(
+        "set +e; exec 2>&1; dunlin compose -p shop stop
+        dunlin volume home shop_data h2; dunlin volume home /root/shop/uploads h2
+        {restore}; dunlin compose -p shop start; :"
+    ));
+    assert!(said.contains("restored /root/shop/uploads, shop_data"), "{said}");
+    assert_eq!(read(standby), "one / one");
+}
