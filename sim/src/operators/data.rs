@@ -105,14 +105,8 @@ impl World {
                 p12_data::check_promotion(self, at, promotion);
             }
             let may_override = how != DataOrder::PromoteSafely || !p13_failover::is_cut_off(self, at);
-            self.data.failover.is_overridden |= may_override
-                && matches!(
-                    request,
-                    Request::SetVolumeHome { .. }
-                        | Request::Promote(_)
-                        | Request::RestoreData { .. }
-                        | Request::RollBack { .. }
-                );
+            self.data.failover.is_overridden |=
+                may_override && matches!(request, Request::SetVolumeHome { .. } | Request::Promote(_));
             self.state_changed();
             self.send_data_request(at, word, request);
         }

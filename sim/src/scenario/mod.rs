@@ -116,6 +116,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("failover-upgrade", include_str!("../../scenarios/failover-upgrade.yaml")),
     ("failover-rollback", include_str!("../../scenarios/failover-rollback.yaml")),
     ("failover-rollback-loss", include_str!("../../scenarios/failover-rollback-loss.yaml")),
+    ("failover-restore-loss", include_str!("../../scenarios/failover-restore-loss.yaml")),
     ("failover-shaky", include_str!("../../scenarios/failover-shaky.yaml")),
     ("failover-zone", include_str!("../../scenarios/failover-zone.yaml")),
     ("failover-random", include_str!("../../scenarios/failover-random.yaml")),

@@ -166,8 +166,10 @@ impl World {
                 let together = seals.clone().into_iter().filter(|(_, seal)| seal.id == seals[name].id);
                 let due: Vec<(VolumeName, Sealed)> = together.filter(|(_, seal)| !seal.is_installed).collect();
                 p12_data::check_installation(self, no, &due);
+                let is_restore = due.iter().any(|(_, seal)| seal.origin == Origin::Restore);
+                self.data.failover.is_overridden |= is_restore;
                 if let Some(restored_in) = &mut self.data.restored_in
-                    && due.iter().any(|(_, seal)| seal.origin == Origin::Restore)
+                    && is_restore
                 {
                     restored_in.insert(name.clone(), self.operator.versions);
                 }

@@ -5,16 +5,19 @@ use std::process::Stdio;
 use dunlin_tests::cluster::text;
 use dunlin_tests::site::{Site, can_run};
 
+use super::failover::wait_until_armed;
 use super::standby::{deploy_shop, promote, read, wait_for_problem, write};
 use super::support::{inside, run, until_shown, wait_for_writes};
 
 /// The point of [`start_with_point`] needs minutes to leave a host with this limit.
 const SLOW_DOWN: &str = "tc qdisc add dev eth0 root tbf rate 1mbit burst 64kb latency 20ms";
 
-/// Starts two hosts. Also returns the command that restores a point with the row `one` and a large file.
-fn start_with_point() -> (Site, String) {
-    let site = Site::start(2);
+/// Starts hosts, of which the second is the standby. Also returns the command that restores a point with the row `one`
+/// and a large file.
+fn start_with_point(hosts: u8) -> (Site, String) {
+    let site = Site::start(hosts);
     let home = &site.hosts[0];
+    home.sh("dunlin volume protect standby --on h2");
     deploy_shop(&site);
     inside(home, "shop/db", "head -c 30000000 /dev/urandom >/data/noise");
     wait_for_writes(home, "shop_data");
@@ -31,7 +34,7 @@ fn restore_fails_if_a_promotion_overtakes_it() {
     if !can_run("restore_fails_if_a_promotion_overtakes_it") {
         return;
     }
-    let (mut site, restore) = start_with_point();
+    let (mut site, restore) = start_with_point(2);
     site.hosts[1].sh(SLOW_DOWN);
     let restoring = site.hosts[1].command("/root", "sh").args(["-c", &restore]).stderr(Stdio::piped()).spawn().unwrap();
     until_shown(&site.hosts[0], &["volume", "ls"], "MOVING");
@@ -48,11 +51,38 @@ fn restore_fails_if_a_promotion_overtakes_it() {
 }
 
 #[test]
+fn standby_takes_over_with_the_latest_writes_while_a_restore_fetches_its_point() {
+    if !can_run("standby_takes_over_with_the_latest_writes_while_a_restore_fetches_its_point") {
+        return;
+    }
+    let (mut site, restore) = start_with_point(3);
+    let home = &site.hosts[0];
+    home.sh("dunlin volume protect failover --on h2");
+    wait_until_armed(home, true);
+    site.hosts[1].sh(SLOW_DOWN);
+    let restoring = site.hosts[2].command("/root", "sh").args(["-c", &restore]).stderr(Stdio::piped()).spawn().unwrap();
+    until_shown(home, &["volume", "ls"], "MOVING");
+
+    write(home, "three");
+    wait_for_writes(home, "shop_data");
+    let risks = run(home, "/root", &["whatif", "--lose-any"]).unwrap();
+    assert!(risks.contains("is being restored"), "{risks}");
+
+    site.cut_power(0);
+    let output = restoring.wait_with_output().unwrap();
+    assert!(text(&output.stderr).contains("shop_data has got a new home, h2"), "{output:?}");
+    assert_eq!(read(&site.hosts[1]), "one two three / one two three");
+
+    site.hosts[2].sh(&restore);
+    assert_eq!(read(&site.hosts[1]), "one / one");
+}
+
+#[test]
 fn messages_lead_to_the_point_if_the_home_is_lost_just_after_its_restore() {
     if !can_run("messages_lead_to_the_point_if_the_home_is_lost_just_after_its_restore") {
         return;
     }
-    let (mut site, restore) = start_with_point();
+    let (mut site, restore) = start_with_point(2);
     site.hosts[0].sh(SLOW_DOWN);
     site.hosts[1].sh(&restore);
     until_shown(&site.hosts[1], &["volume", "ls"], "copying");

@@ -243,9 +243,9 @@ impl Failover {
         self.departure.as_ref().is_none_or(Departure::is_over)
     }
 
-    /// True if a move has to wait for the last cut of a shutdown.
+    /// True if an order has to wait for a shutdown.
     pub(crate) fn delays_move(&self, order: &MoveOrder) -> bool {
-        self.departure.as_ref().is_some_and(|departure| departure.delays_move(order.group))
+        self.departure.as_ref().is_some_and(|departure| departure.delays_move(order))
     }
 
     fn is_guarded(&self, names: &[VolumeName]) -> bool {

@@ -32,7 +32,7 @@ use crate::data::standby::Protector;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 use crate::view::headers::{is_older, live_headers};
-use crate::view::moves::DataSet;
+use crate::view::moves::{DataSet, Stage, is_restore};
 
 /// The most volumes and folders of one move. Their names must fit into one record.
 pub(crate) const MAX_MEMBERS: usize = 64;
@@ -231,11 +231,16 @@ impl Mover {
         self.runs.get(&id).is_some_and(|run| run.is_sending() && run.phase != Phase::Copying)
     }
 
-    /// True if a rollback is about to replace data of a group. The group has to be disarmed for that.
+    /// True once the services of an order have ended, so that nothing writes to its data.
+    pub(crate) fn has_stopped_users(&self, id: MoveId) -> bool {
+        self.runs.get(&id).is_some_and(|run| run.bars_starts() && !matches!(run.phase, Phase::Stopping(_)))
+    }
+
+    /// True if a restore is about to replace data of a group. The group has to be disarmed for that.
     pub(crate) fn is_replacing(&self, view: &View, group: GroupId) -> bool {
         self.runs.iter().any(|(id, run)| {
             matches!(run.phase, Phase::Sealed | Phase::Writing { is_handover: true, .. })
-                && view.moves().get(id).is_some_and(|order| view.is_part_of_rollback(order))
+                && view.moves().get(id).is_some_and(is_restore)
                 && run.sent.keys().any(|name| view.group_of(name).is_some_and(|(own, _)| own == group))
         })
     }
@@ -363,15 +368,28 @@ impl Mover {
     }
 }
 
-/// The orders of which this node is the source or the target, or else has the data since both were removed.
+/// The orders of which this node is the source or the target, or else has the data since both were removed or lost.
 fn list_own_orders(cluster: Snapshot<'_>) -> BTreeMap<&MoveId, &MoveOrder> {
     let Snapshot { me, view, gossip, .. } = cluster;
     if view.moves().is_empty() {
         return BTreeMap::new();
     }
     let of_own_data = view.volumes_on(me).flat_map(|(name, _)| view.moves_of(name));
-    let orphaned = of_own_data.filter(|(_, it)| [it.from, it.to].iter().all(|node| gossip.roster().is_removed(*node)));
+    let orphaned = of_own_data.filter(|(_, it)| {
+        [it.from, it.to].iter().all(|node| gossip.roster().is_removed(*node)) || is_lost_restore(view, it)
+    });
     view.moves().of_node(me).chain(orphaned).collect()
+}
+
+/// True if this node has taken data over from a home that was restoring it, and that may never return to remove the
+/// order. If it does return, it retires the copy that no order names.
+fn is_lost_restore(view: &View, order: &MoveOrder) -> bool {
+    let mut members = order.members.iter();
+    is_restore(order)
+        && !view.is_up(order.to)
+        && view.stage_of(order) == Stage::Void
+        && members
+            .any(|(name, since)| view.volumes().get(name).is_some_and(|it| it.node == view.me() && it.since > *since))
 }
 
 /// True if a run's last write removes its order.

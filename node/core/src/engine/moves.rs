@@ -25,6 +25,10 @@ impl Node {
         if matches!(report.outcome, MoveOutcome::CaughtUp) {
             self.protector.mark_changed();
         }
+        // The services of a restore stay down until its group is disarmed.
+        if matches!(report.outcome, MoveOutcome::Sealed(_)) && self.failover.has_duties() {
+            self.failover.wake(now);
+        }
         for event in self.mover.on_report(report, now) {
             self.log.node(self.me, event);
         }

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_move::find_obstacle;
-use crate::data::failover::conditions::{has_majority_without, is_armed};
+use crate::data::failover::conditions::{has_majority_without, is_armed, is_being_restored};
 use crate::data::moves::orders::{choose_target, moves_with_drain};
 use crate::text::node_name;
 use crate::view::View;
@@ -114,7 +114,8 @@ pub(super) fn predict_loss(
         let is_last_copy = !view.is_up(group.home) && group.standby.is_some_and(|node| gone.contains(&node));
         if gone.contains(&group.home) || is_last_copy {
             let mut change = judge_standby(view, group, gone);
-            if is_armed && has_majority && change.action == DataChange::PROMOTE && take_over(after, group) {
+            let is_certain = is_armed && has_majority && !is_being_restored(view, group);
+            if is_certain && change.action == DataChange::PROMOTE && take_over(after, group) {
                 change.action = DataChange::TAKE_OVER.to_string();
             }
             changes.push(change);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::data_loss::DataChange;
 use super::{Move, UrlChange, reach};
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
-use crate::data::failover::conditions::{Unarmed, find_standby, is_armed};
+use crate::data::failover::conditions::{Unarmed, find_standby, is_armed, is_being_restored};
 use crate::http::routes;
 use crate::lease::terms::LEASE;
 use crate::view::View;
@@ -74,6 +74,10 @@ fn explain_unarmed(view: &View, voters: &[NodeId], volume: &str) -> (String, Str
     let group = view.group_of(&VolumeName(volume.to_string()));
     match group.and_then(|(id, group)| find_obstacle(view, voters, id, group)) {
         Some(why) => (format!("{volume} would not fail over: {why}"), why.remedy(volume)),
+        None if group.is_some_and(|(_, group)| is_being_restored(view, group)) => (
+            format!("{volume} is being restored, and does not fail over at the end of that"),
+            Unarmed::Moving.remedy(volume),
+        ),
         None => (
             format!("{volume} is still getting ready for failover, or too few nodes would be left"),
             "dunlin volume ls".to_string(),

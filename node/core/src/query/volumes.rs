@@ -12,7 +12,9 @@ use dunlin_gossip::model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::data::failover::conditions::{awaits_takeover, find_standby, find_successor, is_armed, is_outvoted};
+use crate::data::failover::conditions::{
+    Unarmed, awaits_takeover, find_standby, find_successor, is_armed, is_being_restored, is_outvoted,
+};
 use crate::engine::Node;
 use crate::forecast::CopyFigures;
 use crate::forecast::misses::home_name;
@@ -183,6 +185,7 @@ fn describe_unarmed(node: &Node) -> BTreeMap<GroupId, String> {
     let unarmed = groups.filter(|(id, group)| !is_armed(view, **id, group) && !is_outvoted(view, voters, **id, group));
     let notes = unarmed.map(|(id, group)| {
         let note = match find_standby(view, voters, *id, group, Some(wall)) {
+            Ok(_) if is_being_restored(view, group) => format!("no failover: {}", Unarmed::Moving),
             Ok(_) => "no failover yet: its home is arming it".to_string(),
             Err(why) => format!("no failover: {why}"),
         };

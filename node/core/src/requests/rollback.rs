@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
-    CopyState, DataRollback, GroupId, MoveKind, MoveState, MovedData, Point, PointId, PointKind, PointState,
-    RevisionId, RollbackState, Service, ServiceKey, StackName, StackUpdate, Stopped, UpdateId, VolumeName,
+    CopyState, DataRollback, GroupId, MoveState, MovedData, Point, PointId, PointKind, PointState, RevisionId,
+    RollbackState, Service, ServiceKey, StackName, StackUpdate, Stopped, UpdateId, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
@@ -24,7 +24,7 @@ use crate::autoscale::sizes;
 use crate::contract::{Power, Rejection, Reply, ServiceRejection, StackRejection, StackRollback};
 use crate::data::deploy::check_rollback;
 use crate::data::homes::home_stamp;
-use crate::data::moves::{orders, write_order};
+use crate::data::moves::orders;
 use crate::data::updates::{
     choose_id, describe_image, find_older_node, has_started, list_services, read_update, version_of, write_update,
 };
@@ -32,7 +32,6 @@ use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 use crate::view::mounts::is_within;
-use crate::view::moves::Stage;
 use crate::view::{View, service_key};
 
 /// How long a rollback that waits for replicas to stop refuses other changes of its stack.
@@ -473,19 +472,7 @@ fn restore_and_start(
 
     rollback.state = RollbackState::Done;
     let asked = StackRollback { stack: stack.clone(), update: rollback.target, sources: rollback.sources.clone() };
-    let mut batch = revert_services(cluster, &asked, wall).map_err(|rejection| rejection.to_string())?;
-    batch.extend(remove_void_restores(view, rollback));
-    Ok(batch)
-}
-
-/// Removes the restores that lost homes have left. A node that returns retires the copy that no order names.
-fn remove_void_restores(view: &View, rollback: &DataRollback) -> Batch {
-    let void = view.moves().iter().filter(|(_, order)| {
-        matches!(&order.kind, MoveKind::Restore { point, .. } if rollback.sources.values().any(|own| own == point))
-            && view.stage_of(order) == Stage::Void
-            && !view.is_up(order.to)
-    });
-    void.map(|(id, _)| write_order(*id, None)).collect()
+    revert_services(cluster, &asked, wall).map_err(|rejection| rejection.to_string())
 }
 
 /// True while a restored root with failover is on its way to the standby that has its point. Until the services start,

@@ -9,8 +9,8 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, ContainerOption, DataGroup, GroupId, MountSource, MoveId, MoveOrder, MoveState, MovedData, ServiceKey,
-    ServiceSpec, VolumeName, Workload,
+    Concern, ContainerOption, DataGroup, GroupId, MountSource, MoveId, MoveKind, MoveOrder, MoveState, MovedData,
+    ServiceKey, ServiceSpec, VolumeName, Workload,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Duration;
@@ -50,6 +50,10 @@ pub(crate) fn are_nested(a: &VolumeName, b: &VolumeName) -> bool {
 pub(crate) fn roots_of(members: &MovedData) -> MovedData {
     let is_inner = |name: &VolumeName| members.keys().any(|other| other != name && is_within(&name.0, &other.0));
     members.iter().filter(|(name, _)| !is_inner(name)).map(|(name, since)| (name.clone(), *since)).collect_map()
+}
+
+pub(crate) const fn is_restore(order: &MoveOrder) -> bool {
+    matches!(order.kind, MoveKind::Restore { .. })
 }
 
 impl View {

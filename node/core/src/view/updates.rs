@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{MoveOrder, RollbackState, StackName, StackUpdate, UpdateId, VolumeName};
+use dunlin_gossip::model::{RollbackState, StackName, StackUpdate, UpdateId, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -46,11 +46,6 @@ impl View {
     fn is_stamp_of_rollback(&self, root: &VolumeName, since: Hlc) -> bool {
         let mut rollbacks = self.updates().filter_map(|(.., update)| update.rollback.as_ref());
         rollbacks.any(|it| it.state == RollbackState::Running && it.restored.get(root) == Some(&since))
-    }
-
-    /// True for a restore of a running rollback. A takeover may void it, because the new home gets another.
-    pub(crate) fn is_part_of_rollback(&self, order: &MoveOrder) -> bool {
-        order.renewed().is_some_and(|since| order.members.keys().any(|root| self.is_stamp_of_rollback(root, since)))
     }
 
     /// True if a rollback has replaced a root, and has not started its services yet.

@@ -45,6 +45,41 @@ stories! {
         })
     }
 
+    /// The home cannot disarm the group then, so it must not finish the restore.
+    home_that_is_cut_off_during_a_restore_leaves_no_conflict {
+        at_each_step(|story, moment| {
+            let story = story.order(Order::Data(DataOrder::Restore), [2]).at(moment).cut(Cut::Clog, [0]);
+            story.at("130s").heal([0]).settle("160s", [])
+        })
+    }
+
+    /// The restore may have sealed its point, which must not replace the writes that the standby lacks.
+    home_that_loses_power_during_a_restore_leaves_no_conflict {
+        at_each_step(|story, moment| {
+            let story = story.order(Order::Data(DataOrder::Restore), [2]).at(moment).crash(Crash::Hosts, [0]);
+            story.at("100s").restart(DiskState::Kept, [0]).settle("130s", [])
+        })
+    }
+
+    /// The shutdown keeps the group armed, and the restore wants it disarmed.
+    home_that_reboots_during_a_restore_leaves_no_conflict {
+        at_each_step(|story, moment| {
+            let story = story.order(Order::Data(DataOrder::Restore), [2]);
+            story.at(moment).order(Order::Data(DataOrder::Reboot), [0]).settle("130s", [])
+        })
+    }
+
+    /// A shutdown that cancels the restore fails the rollback, and leaves the stack stopped.
+    rollback_goes_on_at_the_standby_when_its_home_shuts_down {
+        start_armed(1)
+            .at("50s").deploy([2])
+            .at("85s").order(Order::Data(DataOrder::StallRestores), [0])
+            .at("90s").order(Order::Data(DataOrder::RollBack), [2])
+            .at("110s").order(Order::Data(DataOrder::Reboot), [0])
+            .at("150s").crash(Crash::Hosts, [0])
+            .settle("150s", [])
+    }
+
     /// The old home learns only after its boot that the standby has created the new volume too.
     data_is_armed_again_after_a_power_cut_during_a_deploy_that_adds_a_volume {
         at_each_step(|story, moment| {

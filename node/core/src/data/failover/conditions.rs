@@ -16,7 +16,7 @@ use crate::text::node_name;
 use crate::view::View;
 use crate::view::headers::{header_of, is_older};
 use crate::view::mounts::is_within;
-use crate::view::moves::Stage;
+use crate::view::moves::{Stage, is_restore};
 
 /// With fewer voters, the loss of one can be the loss of the majority.
 pub(crate) const MIN_VOTERS: usize = 3;
@@ -149,10 +149,10 @@ pub(crate) fn find_standby(
     if let Some(older) = voters.iter().find(|node| header_of(view, **node).is_some_and(is_older)) {
         return Err(Unarmed::OlderNode(node_name(view, *older)));
     }
-    // The standby goes on getting cuts while the data moves there, or a rollback fetches its point.
+    // The standby goes on getting cuts while the data moves there, or a restore fetches its point.
     let feeds_standby = |order: &MoveOrder| {
         let moves_there = order.kind == MoveKind::Move && group.standby == Some(order.to);
-        (moves_there || view.is_part_of_rollback(order)) && view.stage_of(order) == Stage::AtSource
+        (moves_there || is_restore(order)) && view.stage_of(order) == Stage::AtSource
     };
     let orders = group.members.keys().flat_map(|name| view.moves_of(name).into_values());
     let mut orders = orders.filter(|order| !feeds_standby(order));
@@ -192,6 +192,13 @@ pub(crate) fn is_armed(view: &View, id: GroupId, group: &DataGroup) -> bool {
         (record.home, &record.members) == (group.home, &group.members)
             && check_takeover(view, group).is_ok_and(|standby| record.state == Arming::Armed(standby))
     })
+}
+
+/// True if a group's home works on a restore. It may then disarm the group at any moment, before other nodes know.
+pub(crate) fn is_being_restored(view: &View, group: &DataGroup) -> bool {
+    let mut orders = group.members.keys().flat_map(|name| view.moves_of(name).into_values());
+    view.is_up(group.home)
+        && orders.any(|it| is_restore(it) && it.state == MoveState::Wanted && view.stage_of(it) != Stage::Void)
 }
 
 /// True if an operator has declared some of a record's data right since, with `dunlin volume home`.

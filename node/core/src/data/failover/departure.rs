@@ -8,17 +8,17 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Arming, CopyState, GroupId, MoveState, MovedData, VolumeName};
+use dunlin_gossip::model::{Arming, CopyState, GroupId, MoveOrder, MoveState, MovedData, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
-use super::conditions::{is_in_force, overlaps};
+use super::conditions::{is_being_restored, is_in_force, overlaps};
 use super::guards::list_users;
 use super::{FailoverEffects, Fence, Situation};
 use crate::contract::{CopyCommand, DesiredEvent};
 use crate::data::moves::{list_due_stops, orders};
 use crate::data::standby::Protector;
 use crate::view::View;
-use crate::view::moves::Stage;
+use crate::view::moves::{Stage, is_restore};
 
 /// How long an agent waits for the voters before it stops. Peers take its other replicas over only after its exit.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,9 +90,14 @@ impl Departure {
         self.groups.values().any(|group| overlaps(&group.members, names))
     }
 
-    /// True if the move of a group must not begin yet. It would end the feed, and first read all data.
-    pub(super) fn delays_move(&self, id: GroupId) -> bool {
-        self.groups.get(&id).is_some_and(|group| matches!(group.phase, Phase::Stopping | Phase::AwaitingCut(_)))
+    /// True if an order must wait, because it would end the feed before the last cut. A restore waits for the boot.
+    pub(super) fn delays_move(&self, order: &MoveOrder) -> bool {
+        if is_restore(order) {
+            return self.bars(&Vec::from_iter(order.members.keys().cloned()));
+        }
+        self.groups
+            .get(&order.group)
+            .is_some_and(|group| matches!(group.phase, Phase::Stopping | Phase::AwaitingCut(_)))
     }
 
     /// Takes each group one step further. All earlier writes must be on the disk.
@@ -157,8 +162,10 @@ impl LeavingGroup {
         let view = cluster.view;
         let Some(volume) = self.members.keys().next() else { return Phase::Done };
         let order = orders::find_order(view, volume).map(|(_, order)| order);
+        let is_restoring = view.data_groups().get(&id).is_some_and(|group| is_being_restored(view, group));
 
         match self.phase {
+            Phase::Ordering if is_restoring => Phase::Stopping,
             Phase::Ordering => {
                 if !self.is_here(view) {
                     return Phase::Moving(now + MOVE_TIMEOUT);
@@ -178,7 +185,7 @@ impl LeavingGroup {
                 Phase::Stopping
             }
             // The data has moved, or the standby could not take it. That is as in a power cut.
-            _ if order.is_none() => Phase::Done,
+            _ if order.is_none() && !is_restoring => Phase::Done,
             Phase::Stopping => {
                 let users: Vec<_> = list_users(cluster, &self.members).collect();
                 if users.is_empty() {
@@ -191,6 +198,8 @@ impl LeavingGroup {
             Phase::AwaitingCut(since) if protector.has_cut_since(id, since) || since + CUT_TIMEOUT <= now => {
                 Phase::Moving(now + MOVE_TIMEOUT)
             }
+            // A restore cannot end while its group stays armed. A takeover voids it, or it goes on after the boot.
+            Phase::Moving(_) if is_restoring => Phase::Done,
             Phase::Moving(until) => {
                 let Some(order) = order.filter(|order| order.worker() == cluster.me) else { return Phase::Done };
                 if now < until && view.is_up(self.standby) && order.state == MoveState::Wanted {

@@ -13,7 +13,9 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::orders_misfit;
 
 use super::handover::hand_over;
-use super::{MoveEffects, Mover, Phase, Run, check_members, check_undisputed, list_due_stops, write_order};
+use super::{
+    MoveEffects, Mover, Phase, Run, check_members, check_undisputed, is_lost_restore, list_due_stops, write_order,
+};
 use crate::allocation::OwnAllocation;
 use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
@@ -23,7 +25,7 @@ use crate::data::standby::Protector;
 use crate::forecast::data_move::find_obstacle;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
-use crate::view::moves::{DataSet, Stage, roots_of};
+use crate::view::moves::{DataSet, Stage, is_restore, roots_of};
 
 /// A promotion that has not begun within this time fails, because the home may have returned and run on since.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -50,7 +52,7 @@ pub(super) struct Step<'a> {
     pub(super) protector: &'a Protector,
     /// True while the standby may take the data over by itself.
     pub(super) is_contested: bool,
-    /// True while a shutdown waits for the last cut.
+    /// True while a shutdown goes first.
     pub(super) is_delayed: bool,
     pub(super) effects: &'a mut MoveEffects,
     /// True once the deadline of this node's drain has passed.
@@ -73,6 +75,7 @@ impl Step<'_> {
             (Stage::Void | Stage::AtSource, _) if self.is_target_removed() && self.is_abandoned() => {
                 self.run.write([write_order(self.id, None)].into());
             }
+            _ if is_lost_restore(self.cluster.view, self.order) => self.run.write([write_order(self.id, None)].into()),
             (_, MoveState::Withdrawn) => has_work = false,
             (Stage::Void, _) if self.is_worker_removed() || self.has_overtaken() => self.withdraw(),
             _ if self.order.worker() != self.cluster.me => has_work = false,
@@ -242,12 +245,15 @@ impl Step<'_> {
         let is_contested = self.is_contested && self.order.worker() == self.order.from;
         match self.run.phase {
             Phase::Waiting(_) if self.is_delayed => Ok(()),
+            // Its next step would end the feed before the last cut.
+            Phase::Stopping(_) if self.is_delayed && is_restore(self.order) => Ok(()),
             Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
             Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
             _ if !is_target_up => Err(MoveFailure::Transient(format!("{} is down", node_name(view, self.order.to)))),
-            Phase::CaughtUp if is_contested && !view.is_part_of_rollback(self.order) => Ok(()),
+            Phase::CaughtUp if is_contested && !is_restore(self.order) => Ok(()),
             Phase::Sealed if is_contested => Ok(()),
-            Phase::CaughtUp if !self.users().any(|(_, own)| own.job().is_some()) => {
+            // A paused container cannot shut down cleanly.
+            Phase::CaughtUp if !self.users().any(|(_, own)| own.job().is_some() || own.is_paused) => {
                 self.run.set = self.checked_set()?;
                 self.check_target()?;
                 self.run.phase = Phase::Stopping(self.now + STOP_TIMEOUT);

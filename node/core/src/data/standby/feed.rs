@@ -11,8 +11,7 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, CopyState, DataGroup, DriverKind, FormerStandbys, Lineage, Lineages, MoveKind, MoveState, NodeHeader,
-    VolumeName,
+    Concern, CopyState, DataGroup, DriverKind, FormerStandbys, Lineage, Lineages, MoveState, NodeHeader, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
@@ -26,7 +25,7 @@ use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::headers::{is_older, live_headers, zone_of};
-use crate::view::moves::Stage;
+use crate::view::moves::{Stage, is_restore};
 
 /// A copy that is older than this counts as behind.
 pub const MAX_LAG: Duration = Duration::from_secs(60);
@@ -71,11 +70,9 @@ impl Tick<'_> {
     fn is_moving(&self) -> bool {
         let view = self.cluster.view;
         view.moves().of_node(view.me()).any(|(id, order)| {
-            // A download from a backup may take hours, and does not touch the data.
-            let is_from_backup = matches!(&order.kind, MoveKind::Restore { point, .. } if point.target.is_some());
-            let feeds_meanwhile = is_from_backup || view.is_part_of_rollback(order);
+            // A restore may fetch its point for hours, and touches the data only once its services have ended.
             order.state == MoveState::Wanted
-                && (!feeds_meanwhile || self.mover.has_caught_up(*id))
+                && (!is_restore(order) || self.mover.has_stopped_users(*id))
                 && (order.worker() != view.me() || self.mover.is_sending(*id))
                 && view.is_up(order.to)
                 && view.stage_of(order) == Stage::AtSource
