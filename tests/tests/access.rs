@@ -2,7 +2,8 @@
 
 mod containers;
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _, read_to_string};
+use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
 use dunlin_tests::cluster::{Cluster, Node, TIMEOUT, text};
@@ -120,6 +121,23 @@ fn refusal_that_leaves_a_body_unread_announces_the_end_of_its_connection() {
     assert!(ends(&admin, "POST /v1/rollouts?at_least=x", &unsent));
     assert!(ends(&stranger, "POST /v1/rollouts", &unsent));
     assert!(!ends(&admin, "GET /v1/nodes?at_least=x", &[]));
+}
+
+/// Many clients, such as Python's, read no response unless they could send their whole request.
+#[test]
+fn client_can_send_the_rest_of_a_refused_request() {
+    let cluster = Cluster::start(1);
+    let body = vec![b' '; 1 << 20];
+    for start in ["POST /v1/rollouts?at_least=x HTTP/1.1", "POST /v1/rollouts HTTP/1.1\r\nbad name: x"] {
+        let mut socket = UnixStream::connect(cluster.nodes[0].dir.join("dunlin.sock")).expect("the socket");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        let head = format!("{start}\r\ncontent-length: {}\r\n\r\n", body.len());
+        socket.write_all(head.as_bytes()).expect("the head");
+
+        let response = read_to_string(&socket).expect("the response");
+        assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+        socket.write_all(&body).expect(start);
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod audit;
 mod backups;
 mod caller;
 pub mod changes;
+mod connection;
 mod context;
 mod copies;
 mod deadline;
@@ -60,9 +61,7 @@ use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_transport::Net;
 use hyper::body::{Body as _, Incoming};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use router::Router;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
@@ -234,9 +233,7 @@ async fn accept(listener: UnixListener, context: Arc<Context>, router: Arc<Route
             });
             let holds_permit = || permit.lock().unwrap_or_else(PoisonError::into_inner).is_some();
             let stream = WriteDeadline::new(stream, WRITE_TIMEOUT, holds_permit);
-            let mut server = http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(64 * 1024);
-            if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
+            if let Err(error) = connection::serve_http1(stream, service).await {
                 tracing::debug!(%error, "an API client disconnected");
             }
         });

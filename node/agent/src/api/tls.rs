@@ -17,10 +17,10 @@ use dunlin_core::contract::{AccessRejection, Rejection};
 use dunlin_gossip::model::TokenId;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{AUTHORIZATION, CONNECTION, HeaderValue};
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Version};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
@@ -30,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::answer::{self, Answer};
 use super::caller::Caller;
+use super::connection::serve_http1;
 use super::context::{Context, MAX_READERS};
 use super::router::Router;
 use super::{ACCEPT_PAUSE, HEADER_TIMEOUT};
@@ -206,9 +207,7 @@ impl Connection {
             let mut server = http2::Builder::new(TokioExecutor::new());
             server.max_concurrent_streams(MAX_STREAMS).serve_connection(TokioIo::new(stream), service).await
         } else {
-            let mut server = http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(64 * 1024);
-            server.serve_connection(TokioIo::new(stream), service).await
+            serve_http1(stream, service).await
         };
         served.map_err(io::Error::other)
     }

@@ -1,0 +1,39 @@
+//! Serves one HTTP/1 connection of the API, on the socket or over TLS.
+
+use std::convert::Infallible;
+
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::Service;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use super::HEADER_TIMEOUT;
+use super::answer::Answer;
+
+/// Answers requests until the connection ends.
+pub(super) async fn serve_http1(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    service: impl Service<Request<Incoming>, Response = Answer, Error = Infallible>,
+) -> hyper::Result<()> {
+    let mut server = http1::Builder::new();
+    server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(64 * 1024);
+    let served = server.serve_connection(TokioIo::new(&mut stream), service).await;
+
+    // hyper also answers a request that it cannot parse.
+    if served.as_ref().err().is_none_or(hyper::Error::is_parse) {
+        // The client may keep the connection for as long as an idle one.
+        let _client_left = timeout(HEADER_TIMEOUT, linger(stream)).await;
+    }
+    served
+}
+
+/// Discards input until the client closes. A client that is still sending a refused request would otherwise fail to
+/// write, and never read the refusal (RFC 9112, section 9.6).
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    stream.shutdown().await?;
+    io::copy(&mut stream, &mut io::sink()).await?;
+    Ok(())
+}
