@@ -137,6 +137,7 @@ fn client_can_send_the_rest_of_a_refused_request() {
         let response = read_to_string(&socket).expect("the response");
         assert!(response.starts_with("HTTP/1.1 400"), "{response}");
         socket.write_all(&body).expect(start);
+        socket.write_all(&body.repeat(32)).expect_err("a long upload ends early");
     }
 }
 

@@ -7,11 +7,15 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{self, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::HEADER_TIMEOUT;
 use super::answer::Answer;
+use super::router::MAX_BODY;
+
+/// The most input to discard after the last response. The CLI stops a refused upload only when a write fails.
+const MAX_DISCARDED: u64 = 2 * MAX_BODY as u64;
 
 /// Answers requests until the connection ends.
 pub(super) async fn serve_http1(
@@ -34,6 +38,6 @@ pub(super) async fn serve_http1(
 /// write, and never read the refusal (RFC 9112, section 9.6).
 async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     stream.shutdown().await?;
-    io::copy(&mut stream, &mut io::sink()).await?;
+    io::copy(&mut stream.take(MAX_DISCARDED), &mut io::sink()).await?;
     Ok(())
 }

@@ -22,7 +22,7 @@ use super::filter::RowFilter;
 use crate::run::call::Listing;
 
 /// Maximum size of a request body.
-const MAX_BODY: usize = 8 << 20;
+pub(super) const MAX_BODY: usize = 8 << 20;
 /// Timeout for receiving a request body.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request with `at_least` waits for this node to catch up.
