@@ -61,6 +61,14 @@ pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
     world.truth.cron_starts.insert((replica.service.clone(), due), world.now);
 }
 
+/// True if the replica's service replaces its runs, and the next run is due by any host's clock.
+pub(super) fn is_replaced(world: &World, replica: &ReplicaKey) -> bool {
+    let Some(due) = due_of(replica.slot) else { return false };
+    let Some((_, cron, _)) = wanted(world).into_iter().find(|(key, ..)| *key == replica.service) else { return false };
+    let Some(next) = dunlin_core::dates::Dates::of(&cron).and_then(|dates| dates.after(due)) else { return false };
+    cron.overlap == Overlap::Replace && world.checked_hosts().any(|host| host.clock.wall(world.now).0 / 1_000 >= next)
+}
+
 /// The cron services that are wanted.
 fn wanted(world: &World) -> Vec<(ServiceKey, Cron, std::sync::Arc<Service>)> {
     let all = expected::wanted(world).into_iter();

@@ -13,7 +13,7 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 
-use super::{Broken, p8_answers};
+use super::{Broken, p3_crons, p8_answers};
 use crate::check::answers::{self, Place};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
@@ -21,7 +21,7 @@ use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
-use crate::world::workload::Behaviour;
+use crate::world::workload::{Behaviour, Process};
 
 /// How many further instances are checked after the changed ones.
 const NEIGHBOURS: usize = 8;
@@ -91,6 +91,13 @@ pub(super) fn check_complete(world: &World) -> Result<(), Broken> {
 fn is_due(world: &World, replica: &ReplicaKey, run: &Run) -> bool {
     let host = &world.hosts[run.host as usize];
     let Some(node) = host.node.as_ref().filter(|_| world.faults.is_judged(run.host)) else { return false };
+
+    // A settled cluster still replaces cron runs. Such a run passes its probe while it stops, but must be out of DNS.
+    let is_stopping = host.processes.all.get(&run.alloc).is_some_and(Process::is_stopping);
+    if is_stopping && p3_crons::is_replaced(world, replica) {
+        return false;
+    }
+
     let is_in_force = || {
         let current = node_view::service(node, &replica.service);
         current.is_some_and(|(_, service)| Behaviour::of(&service.spec.workload).version == run.version)

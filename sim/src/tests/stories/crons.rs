@@ -15,6 +15,16 @@ fn replacing_cron_run_starts_after_the_old_one_has_stopped() -> Result<(), Strin
 }
 
 stories! {
+    /// Seed 270101000155 of `swarm`, shrunk. The cluster has to be settled while a replaced run is stopping. That run
+    /// still passes its probe, and must not be in DNS.
+    replaced_run_is_out_of_dns_while_it_stops fails_with UnreadyAnswered {
+        Story::cluster(1)
+            .seed(4)
+            .service("{name: web, replicas: 1, start: 5ms, ready: 0s, finish-after: 70s, stop: 7s, schedule: {cron: '* * * * *', overlap: replace, history: 1}}")
+            .at("5s").deploy([0])
+            .settle("659035ms", [0])
+    }
+
     /// A run is due during a partition, and both sides execute it because neither knows of the other. After the heal,
     /// the next run executes once and without overlap, and no run is repeated.
     cron_run_during_partition_is_not_repeated_after_heal fails_with OverlapAllowed {
