@@ -262,7 +262,10 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 /// Checks that groups can be created here, and removes the test directory.
 fn try_dir(base: &Path) -> io::Result<()> {
     let dir = base.join("dunlin");
-    make_dir(&dir)?;
+    // Another user may own that directory, so only a new one inside it is a proof.
+    let probe = dir.join(format!("probe-{}", std::process::id()));
+    make_dir(&probe)?;
+    let _gone = fs::remove_dir(probe);
     // Another agent on this host may have groups in it.
     let _in_use = fs::remove_dir(dir);
     Ok(())
@@ -368,6 +371,23 @@ mod tests {
         let expected = vec![("cpu", "/nowhere/cpu".into()), ("memory", "/nowhere/memory/slice/x".into())];
         assert_eq!(Cgroups::find(mounts, OWN), Cgroups::V1(expected));
         assert!(matches!(Cgroups::find("proc /proc proc rw 0 0\n", OWN), Cgroups::None(_)));
+    }
+
+    #[test]
+    fn v1_hierarchy_is_unusable_if_the_group_of_dunlin_is_not_writable() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let base = tempfile::tempdir().unwrap();
+        let group = base.path().join("dunlin");
+        fs::create_dir(&group).unwrap();
+        fs::set_permissions(&base, fs::Permissions::from_mode(0o755)).unwrap();
+        fs::set_permissions(&group, fs::Permissions::from_mode(0o555)).unwrap();
+
+        // Root may write anywhere. This call affects only the present thread.
+        let user = nix::unistd::setfsuid(65_534.into());
+        let prepared = Cgroups::V1(vec![("cpu", base.path().into())]).prepare(OWN);
+        nix::unistd::setfsuid(user);
+        assert!(prepared.is_err(), "{prepared:?}");
     }
 
     /// A mock unified hierarchy, in which the `refusing` groups cannot enable controllers.
