@@ -32,9 +32,12 @@ const LAST_WITH_TAILS: &str = "412cbeb";
 const SECOND_RELEASE: &str = "898bf389";
 /// Release 0.3.0. It also has the fixture of [`standby`].
 const THIRD_RELEASE: &str = "cd941127";
-/// Release 0.4.0. Its fixture of [`standby`] has lineages, and keeps the copy of a folder outside the project.
-const FOURTH_RELEASE: &str = "0.4.0";
-const FIXTURES: [&str; 5] = [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE];
+/// A build shortly before 0.4.0. Its fixture of [`standby`] keeps the copy of a folder outside the project.
+const BEFORE_FOURTH_RELEASE: &str = "0.4.0";
+/// Release 0.4.0. Its fixture of [`standby`] has lineages, a tail and the point of an update.
+const FOURTH_RELEASE: &str = "0fa1a865";
+const FIXTURES: [&str; 6] =
+    [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE, THIRD_RELEASE, BEFORE_FOURTH_RELEASE, FOURTH_RELEASE];
 
 fn unpack(name: &str) -> TempDir {
     let folder = TempDir::new().unwrap();

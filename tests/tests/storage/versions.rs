@@ -1,4 +1,4 @@
-//! Upgrades from versions 0.2.0 and 0.3.0, and standbys, moves, promotions and failover beside their nodes.
+//! Upgrades from the releases since 0.2.0, and standbys, moves, promotions and failover beside their nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -241,8 +241,23 @@ fn armed_cluster_of_the_third_release_loses_a_host_during_its_upgrade_and_keeps_
         return;
     }
     let older = PathBuf::from(std::env::var_os("DUNLIN_THIRD_RELEASE").expect("DUNLIN_THIRD_RELEASE names 0.3.0"));
+    lose_hosts_during_upgrade(&older);
+}
+
+#[test]
+#[ignore = "takes seven minutes, and needs the binary of `.ci/previous 0fa1a865`"]
+fn armed_cluster_of_the_fourth_release_loses_a_host_during_its_upgrade_and_keeps_all_rows() {
+    if !can_run("armed_cluster_of_the_fourth_release_loses_a_host_during_its_upgrade_and_keeps_all_rows") {
+        return;
+    }
+    let older = PathBuf::from(std::env::var_os("DUNLIN_FOURTH_RELEASE").expect("DUNLIN_FOURTH_RELEASE names 0.4.0"));
+    lose_hosts_during_upgrade(&older);
+}
+
+/// Cuts the power of the home before, during and after an upgrade from the binary `older`.
+fn lose_hosts_during_upgrade(older: &Path) {
     let mut site = Site::new(3);
-    site.hosts.iter().for_each(|host| host.install(&older));
+    site.hosts.iter().for_each(|host| host.install(older));
     site.form_cluster();
     site.hosts[0].deploy("shop", COUNTER);
     arm(&site.hosts[0]);
