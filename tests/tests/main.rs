@@ -35,6 +35,7 @@ mod planning;
 mod poison;
 mod processes;
 mod program;
+mod released_client;
 mod removal;
 mod secrets;
 mod service_network;

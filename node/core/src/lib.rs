@@ -72,6 +72,11 @@ pub mod text;
 pub mod validate;
 pub mod view;
 
+/// The paths from which clients of version 0.3.0 import a deploy's mounted paths.
+pub mod storage {
+    pub use crate::data::deploy::{Finding, Kind, LocalPath, PathUse};
+}
+
 pub use boot::Base;
 pub use counts::Counts;
 pub use dunlin_placement::TOGETHER;

@@ -11,7 +11,8 @@ use dunlin_gossip::wire::{Kind, Record, codec};
 
 use crate::contract::SecretRejection;
 use crate::contract::limits::{MAX_SECRET_NAME, MAX_SECRETS};
-use crate::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
+// Clients of version 0.3.0 import these types from here.
+pub use crate::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use crate::snapshot::Batch;
 use crate::text::node_name;
 use crate::view::View;
