@@ -1,5 +1,5 @@
-# Checks each change: format, lints, and the tests of the pure packages and the simulator. The tests on real hosts need
-# root on Debian, so they are left to `.ci/run`.
+# Checks each change: format, lints, all tests of the pure packages and the simulator, and the README's two commands.
+# The tests on real hosts need root on Debian, so they are left to `.ci/run`.
 name: test
 
 on:
@@ -20,7 +20,7 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
@@ -37,3 +37,7 @@ jobs:
       - run: cargo clippy --workspace --all-targets --locked -- -D warnings
 
       - run: cargo test --locked --package=dunlin-{gossip,names,network,routes,placement,core,compose,docker,sim}
+
+      - run: cargo run --locked -- demo
+
+      - run: .ci/test

@@ -7,6 +7,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -445,7 +447,7 @@ pub fn text(bytes: &[u8]) -> String {
 
 /// Sends SIGKILL. It is no error if the process has already exited.
 pub fn kill9(pid: u32) {
-    let _gone = Command::new("kill").args(["-9", &pid.to_string()]).stderr(Stdio::null()).status();
+    let _gone = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
 }
 
 /// Lists the processes that have `dir` on their command line or run inside it.

@@ -8,6 +8,17 @@ pub mod wait;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
+/// True if the present test, which needs root, is skipped because only the quick tests run. Those are the same for
+/// root, whose machine may lack programs such as `ip` and `nft`.
+#[must_use]
+pub fn skips_root_test() -> bool {
+    let is_quick = std::env::var_os("DUNLIN_QUICK_TESTS").is_some();
+    if is_quick {
+        skip_test(std::thread::current().name().unwrap_or_default(), "needs root and `.ci/test --full`");
+    }
+    is_quick
+}
+
 /// Reports in one line that a test is skipped, and why. CI collects these lines in the file that `DUNLIN_LEFT_OUT`
 /// names, and fails if there are any.
 ///
@@ -17,6 +28,9 @@ pub fn skip_test(test: &str, why: &str) {
     println!("skipped: {test}: {why}");
     if let Some(path) = std::env::var_os("DUNLIN_LEFT_OUT") {
         let file = OpenOptions::new().append(true).create(true).open(path);
+        // `.ci/test` counts the names, and only that of the harness's thread is unique.
+        let thread = std::thread::current();
+        let test = thread.name().filter(|name| name.contains("::")).unwrap_or(test);
         // One write of one line, because tests run side by side and a reason can be the output of a program.
         let line = format!("{test}: {}\n", why.trim().replace('\n', " "));
         let written = file.and_then(|mut file| file.write_all(line.as_bytes()));

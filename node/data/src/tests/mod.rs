@@ -43,6 +43,9 @@ fn is_root() -> bool {
 
 /// True if a test has to be skipped.
 fn lacks_root(test: &str) -> bool {
+    if dunlin_test_host::skips_root_test() {
+        return true;
+    }
     if !is_root() {
         dunlin_test_host::skip_test(test, "needs root");
     }

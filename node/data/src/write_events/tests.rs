@@ -23,6 +23,9 @@ fn on_each_file_system(name: &str, test: impl Fn(&Path) + Sync) {
     // The tests take turns, since lost events concern all watches of the process. They keep the tracer, which is
     // slow to close.
     static TURN: Mutex<Option<Arc<Tracer>>> = Mutex::new(None);
+    if dunlin_test_host::skips_root_test() {
+        return;
+    }
     if !rustix::process::geteuid().is_root() {
         return dunlin_test_host::skip_test(name, "needs root");
     }

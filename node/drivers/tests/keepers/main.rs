@@ -21,7 +21,8 @@ fn main() -> ExitCode {
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
     let filter = first.filter(|word| !word.starts_with('-')).unwrap_or_default();
-    let mut failed = Vec::new();
+    let mut passed = 0;
+    let mut failed = 0;
     for (module, tests) in [("processes", processes::TESTS), ("leased_containers", leased_containers::TESTS)] {
         for (name, test) in tests {
             let name = format!("{module}::{name}");
@@ -31,13 +32,17 @@ fn main() -> ExitCode {
             let begun = Instant::now();
             let ended = catch_unwind(test);
             println!("test {name} ... {} ({:?})", if ended.is_ok() { "ok" } else { "FAILED" }, begun.elapsed());
-            if ended.is_err() {
-                failed.push(name);
+            match ended {
+                Ok(()) => passed += 1,
+                Err(_) => failed += 1,
             }
         }
     }
-    println!("\n{} failed: {failed:?}", failed.len());
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+
+    // `.ci/test` reads this line, which has the form of the standard harness.
+    let (result, code) = if failed == 0 { ("ok", ExitCode::SUCCESS) } else { ("FAILED", ExitCode::FAILURE) };
+    println!("\ntest result: {result}. {passed} passed; {failed} failed; 0 ignored; 0 measured; 0 filtered out");
+    code
 }
 
 fn block_on(test: impl Future<Output = ()>) {

@@ -252,7 +252,8 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
 }
 
 fn kill(pid: i64, signal: &str) {
-    let _gone = std::process::Command::new("/bin/kill").args([format!("-{signal}"), pid.to_string()]).output();
+    let signal: nix::sys::signal::Signal = format!("SIG{signal}").parse().unwrap();
+    let _gone = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.try_into().unwrap()), signal);
 }
 
 fn runs(pid: &str) -> bool {

@@ -104,6 +104,9 @@ const fn id(n: usize) -> NodeId {
 impl Lan {
     /// Runs a test with IPv4, and then with IPv6.
     fn each(test: impl Fn(&mut Self) + Sync) {
+        if dunlin_test_host::skips_root_test() {
+            return;
+        }
         if Namespace::new().is_err() {
             return skip_test(std::thread::current().name().unwrap_or_default(), "no right to make network namespaces");
         }

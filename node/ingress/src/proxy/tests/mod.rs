@@ -82,6 +82,9 @@ fn act_as_proxy_process() {
 
 /// Runs `test` in a network namespace of its own, or skips it without the right to make one.
 fn in_namespace(test: impl FnOnce() + Send) {
+    if dunlin_test_host::skips_root_test() {
+        return;
+    }
     let name = thread::current().name().unwrap_or_default().to_owned();
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -5,12 +5,15 @@ macro_rules! lab {
     () => {
         lab!(crate::tests::lab::Lab::new())
     };
-    ($created:expr) => {
+    ($created:expr) => {{
+        if dunlin_test_host::skips_root_test() {
+            return;
+        }
         match $created {
             Ok(lab) => lab,
             Err(why) => return dunlin_test_host::skip_test(std::thread::current().name().unwrap_or("firewall"), &why),
         }
-    };
+    }};
 }
 
 mod cluster_ports;

@@ -30,6 +30,9 @@ pub(crate) enum Device {
 
 /// The kinds of device that this machine can test; none without root. `.ci/kernel` sets `DUNLIN_KERNEL_ONLY`.
 pub(crate) fn devices() -> Vec<Device> {
+    if dunlin_test_host::skips_root_test() {
+        return Vec::new();
+    }
     if thread::spawn(|| unshare(CloneFlags::CLONE_NEWNET)).join().unwrap().is_err() {
         skip_test(thread::current().name().unwrap_or_default(), "no right to make network namespaces");
         return Vec::new();
