@@ -23,8 +23,6 @@ prepare_hosts() {
   choose_binary
 }
 
-install_from_debian() { DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"; }
-
 install_from_conda() { # program [package]
   local prefix=$PWD/target/conda-$1
   [ -x "$prefix/bin/$1" ] || micromamba create -qy -p "$prefix" -c conda-forge "${2:-$1}"
@@ -79,10 +77,29 @@ step_determinism() {
   diff - <(hash_traces "$release/dunlin" 1) <<<"$expected"
 }
 
-# Advisories and licences of the dependencies
+# The gate passes without a kept build or images
+step_cold-gate() {
+  cache=$(mktemp -d /var/tmp/dunlin-gate.XXXXXX)
+  chmod 755 "$cache"
+  trap 'rm -rf --one-file-system "$cache"' EXIT
+  DUNLIN_GATE_CACHE=$cache .ci/run
+}
+
+# Licences and sources of the dependencies
+step_licences() {
+  install_from_conda cargo-deny
+  cargo-deny --all-features check --config .cargo/deny.toml bans licenses sources
+}
+
+# Known vulnerabilities of the dependencies; needs to fetch RustSec's database
 step_advisories() {
   install_from_conda cargo-deny
-  cargo-deny --all-features check --config .cargo/deny.toml
+  if ! error=$(cargo-deny fetch --config .cargo/deny.toml db 2>&1); then
+    echo "$error"
+    [[ $error == *"failed to fetch"* ]] || return 1
+    end_as_not_run "the database of advisories cannot be fetched"
+  fi
+  cargo-deny --all-features check --config .cargo/deny.toml advisories
 }
 
 # Lints of the release build and of the doc comments
@@ -170,12 +187,17 @@ step_upgrade-0.2.0() { test_upgrade_from 898bf389; }
 # Agents of 0.3.0 beside this build
 step_upgrade-0.3.0() { test_upgrade_from cd941127; }
 
-# Data and requests while hosts go from 0.2.0 and 0.3.0 to this build
+# Agents of 0.4.0 beside this build
+step_upgrade-0.4.0() { test_upgrade_from 0fa1a865; }
+
+# Data and requests while hosts go from each release since 0.2.0 to this build
 step_upgrade-data() {
   prepare_hosts
-  second=$(.ci/previous 898bf389)
-  third=$(.ci/previous cd941127)
-  DUNLIN_SECOND_RELEASE=$second DUNLIN_THIRD_RELEASE=$third DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::versions::
+  DUNLIN_SECOND_RELEASE=$(.ci/previous 898bf389)
+  DUNLIN_THIRD_RELEASE=$(.ci/previous cd941127)
+  DUNLIN_FOURTH_RELEASE=$(.ci/previous 0fa1a865)
+  export DUNLIN_SECOND_RELEASE DUNLIN_THIRD_RELEASE DUNLIN_FOURTH_RELEASE
+  DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::versions::
 }
 
 # Power cuts and shutdowns under real applications; each returns, and no row is lost for good
