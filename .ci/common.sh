@@ -14,6 +14,13 @@ install_tools() {
 
 make_images() { .ci/debian-apps "$DUNLIN_APPS_IMAGE" && .ci/debian-apps "$DUNLIN_BLOG_IMAGE" blog; }
 
+# Tells the tests about real Compose files, traces and latencies: those of DUNLIN_DATA, or those next to the checkout.
+find_data() {
+  [ -n "${DUNLIN_DATA:-}" ] || [ -d ../shared/data ] || return 0
+  DUNLIN_DATA=$(realpath -m "${DUNLIN_DATA:-../shared/data}")
+  export DUNLIN_DATA
+}
+
 # Builds the programs in target/debug from the same packages as the tests.
 build_programs() { cargo build --profile test --workspace --locked --bins; }
 

@@ -131,7 +131,7 @@ step_brokers() {
 step_corpus() {
   install_tools
   choose_binary
-  DUNLIN_DATA=$(realpath -m "${DUNLIN_DATA:-../shared/data}") test_on_hosts --ignored --nocapture storage::corpus::
+  test_on_hosts --ignored --nocapture storage::corpus::
 }
 
 # All tests of the service network and of ports
@@ -227,9 +227,10 @@ step_nemesis-data() {
   run_tool nemesis --data --seed "$DUNLIN_SEED" --rounds 1..15
 }
 
-# Simulated figures of 1,000 nodes against the saved baseline
+# Simulated figures of 50 and of 1,000 nodes against the saved baselines
 step_figures() {
   choose_binary
+  "$DUNLIN_BINARY" sim figures --nodes 50 --baseline sim/figures.json
   "$DUNLIN_BINARY" sim figures spread deaths names names-hung --baseline sim/figures-1000.json
 }
 
@@ -268,6 +269,14 @@ step_api-fuzz() {
 step_sweep-data() {
   choose_binary
   sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-' | grep -vxE "$with_many_groups")
+}
+
+# Simulates the first two seeds of each scenario on 20 nodes, with all assertions
+step_sweep-fixed() {
+  build_programs
+  for scenario in $(list_scenarios target/debug/dunlin); do
+    target/debug/dunlin sim run "$scenario" --nodes 20 --seeds 1..2 --jobs 2 --traces target/traces
+  done
 }
 
 # Simulates random faults on 20 nodes

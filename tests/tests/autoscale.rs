@@ -20,6 +20,7 @@ fn wait_for_size(site: &Site, replicas: u32) {
 }
 
 #[test]
+#[ignore = "takes more than a minute"]
 fn service_triples_with_its_requests_and_shrinks_without_losing_one() {
     if !can_run("service_triples_with_its_requests_and_shrinks_without_losing_one", &["jq"]) {
         return;

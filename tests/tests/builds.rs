@@ -55,6 +55,7 @@ fn run_in(host: &Host, service: &str, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "takes more than a minute"]
 fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
     if !can_run("built_images_run_on_another_host_and_change_only_with_a_new_build") {
         return;

@@ -72,6 +72,7 @@ fn kill_one_on_real_agents() {
 }
 
 #[test]
+#[ignore = "takes more than a minute"]
 fn partition_heal_in_network_namespaces() {
     if !has_namespaces() {
         skip_test("partition_heal_in_network_namespaces", "network namespaces need root");

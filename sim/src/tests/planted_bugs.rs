@@ -1,4 +1,4 @@
-//! The canary suite plants one bug at a time in the core and checks that the gate's sweep finds it. A bug that survives
+//! The canary suite plants one bug at a time in the core and checks that a short sweep finds it. A bug that survives
 //! shows a gap in the simulator; it is not harmless. See docs/decisions/0013-planted-bugs.md.
 //!
 //! `canary.txt` lists the run that last found each bug. That run is tried first, and the sweep runs only if it passes.
@@ -15,7 +15,7 @@ use dunlin_gossip::canary::{Bug, plant};
 
 use crate::cli::{RunOptions, Violation, list, load, run};
 
-/// The gate's sweep runs every built-in scenario with this many hosts and seeds.
+/// The sweep runs every built-in scenario with this many hosts and seeds.
 const HOSTS: u32 = 20;
 const SEEDS: u64 = 10;
 const THREADS: usize = 2;

@@ -218,6 +218,7 @@ fn the_gpu_trace_is_packed_as_well_by_many_who_decide_at_once() -> Result<(), St
 }
 
 #[test]
+#[ignore = "a large simulation"]
 fn the_gpu_trace_finds_its_places_and_keeps_them_while_nodes_come_and_go() -> Result<(), String> {
     let test = "the_gpu_trace_finds_its_places_and_keeps_them_while_nodes_come_and_go";
     let Some(folder) = data(test) else { return Ok(()) };

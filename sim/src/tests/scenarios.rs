@@ -117,6 +117,7 @@ fn packets_sealed_with_a_replaced_key_are_dropped() -> Result<(), String> {
 
 /// Without that wait, these runs have about 240 moves each.
 #[test]
+#[ignore = "three large simulations"]
 fn cut_off_zone_waits_for_suspects_before_it_takes_over() -> Result<(), String> {
     let scenario = "zone-outage".to_owned();
     let outcomes = run(&RunOptions { scenario, nodes: Some(100), seeds: 1..=3, jobs: 2, json: true })?;

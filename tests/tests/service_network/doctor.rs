@@ -5,6 +5,7 @@ use dunlin_tests::hosts::{Host, Hosts, can_run};
 use dunlin_tests::wait::until;
 
 #[test]
+#[ignore = "takes more than a minute"]
 fn doctor_names_blocking_rules_ports_routes_and_paths() {
     if !can_run("doctor_names_blocking_rules_ports_routes_and_paths") {
         return;
