@@ -27,8 +27,8 @@ pub fn try_read<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
 /// # Errors
 /// The value around the field is no object.
 pub fn read_flattened<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
-    let value = serde::Deserialize::deserialize(deserializer)?;
-    try_read(&value).map_err(serde::de::Error::custom)
+    let fields = serde::Deserialize::deserialize(deserializer)?;
+    try_read(&Value::Object(fields)).map_err(serde::de::Error::custom)
 }
 
 struct Lenient<'a> {

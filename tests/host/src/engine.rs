@@ -29,6 +29,9 @@ impl Image {
     /// # Panics
     /// If an engine is running but rejects the image.
     pub fn make(changes: &[&str]) -> Result<Self, String> {
+        if crate::is_quick_run() {
+            return Err("tests with Docker: `.ci/test --full` runs them".into());
+        }
         let tar = busybox_tree()?;
         if !docker(&["version", "--format", "{{.Server.Version}}"]).is_ok_and(|version| !version.is_empty()) {
             return Err("no container engine answers here".into());

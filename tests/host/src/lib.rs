@@ -8,13 +8,18 @@ pub mod wait;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
+/// True under `.ci/test` without `--full`.
+fn is_quick_run() -> bool {
+    std::env::var_os("DUNLIN_QUICK_TESTS").is_some()
+}
+
 /// True if the present test, which needs root, is skipped because only the quick tests run. Those are the same for
 /// root, whose machine may lack programs such as `ip` and `nft`.
 #[must_use]
 pub fn skips_root_test() -> bool {
-    let is_quick = std::env::var_os("DUNLIN_QUICK_TESTS").is_some();
+    let is_quick = is_quick_run();
     if is_quick {
-        skip_test(std::thread::current().name().unwrap_or_default(), "needs root and `.ci/test --full`");
+        skip_test(std::thread::current().name().unwrap_or_default(), "tests as root: `.ci/test --full` runs them");
     }
     is_quick
 }

@@ -23,10 +23,12 @@ fn main() -> ExitCode {
     let filter = first.filter(|word| !word.starts_with('-')).unwrap_or_default();
     let mut passed = 0;
     let mut failed = 0;
+    let mut filtered = 0;
     for (module, tests) in [("processes", processes::TESTS), ("leased_containers", leased_containers::TESTS)] {
         for (name, test) in tests {
             let name = format!("{module}::{name}");
             if !name.contains(&filter) {
+                filtered += 1;
                 continue;
             }
             let begun = Instant::now();
@@ -41,7 +43,9 @@ fn main() -> ExitCode {
 
     // `.ci/test` reads this line, which has the form of the standard harness.
     let (result, code) = if failed == 0 { ("ok", ExitCode::SUCCESS) } else { ("FAILED", ExitCode::FAILURE) };
-    println!("\ntest result: {result}. {passed} passed; {failed} failed; 0 ignored; 0 measured; 0 filtered out");
+    println!(
+        "\ntest result: {result}. {passed} passed; {failed} failed; 0 ignored; 0 measured; {filtered} filtered out"
+    );
     code
 }
 
