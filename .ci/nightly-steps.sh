@@ -6,6 +6,8 @@ release=$PWD/target/release
 data_tests=(storage::)
 port_tests=(service_network::)
 route_tests=(https:: certificates:: tutorial::)
+# The virtual machine cannot make the file systems of the other models.
+kernel_models=(--include-ignored exact:: --skip exact::unfrozen::)
 # These scenarios need six nodes, and their cost grows with the square of the size.
 with_many_groups='failover-zone|failover-late-news'
 
@@ -172,11 +174,11 @@ step_models() {
 # The tunnel and the exact model of cuts on Debian's default kernel, in a virtual machine
 step_kernel() {
   .ci/kernel dunlin-tunnel --skip wireguard_go
-  .ci/kernel dunlin-data --include-ignored exact::
+  .ci/kernel dunlin-data "${kernel_models[@]}"
 }
 
 # The exact model of cuts on Debian's Linux 6.12
-step_kernel-6.12() { DUNLIN_KERNEL=linux-image-6.12-cloud-amd64 .ci/kernel dunlin-data --include-ignored exact::; }
+step_kernel-6.12() { DUNLIN_KERNEL=linux-image-6.12-cloud-amd64 .ci/kernel dunlin-data "${kernel_models[@]}"; }
 
 # Agents of 0.1.0 beside this build
 step_upgrade-0.1.0() { test_upgrade_from 395752e; }

@@ -73,6 +73,7 @@ pub struct GroupCopy {
     ledger: Mutex<Ledger>,
     history_error: Mutex<Option<String>>,
     tail_obstacle: Mutex<Option<String>>,
+    freeze_cause: Mutex<Option<String>>,
     /// The number of threads that wait in [`Self::take_files`].
     waiting: AtomicUsize,
     /// Each [`PinnedPoint`] holds a clone.
@@ -121,6 +122,7 @@ impl GroupCopy {
             ledger: Mutex::new(ledger),
             history_error: Mutex::default(),
             tail_obstacle: Mutex::default(),
+            freeze_cause: Mutex::default(),
             waiting: AtomicUsize::new(0),
             pins: Arc::default(),
         })
@@ -136,6 +138,12 @@ impl GroupCopy {
     #[must_use]
     pub fn tail_obstacle(&self) -> Option<String> {
         lock(&self.tail_obstacle).clone()
+    }
+
+    /// The containers that the last stream has lately frozen, with the reason.
+    #[must_use]
+    pub fn freeze_cause(&self) -> Option<String> {
+        lock(&self.freeze_cause).clone()
     }
 
     /// The roots of the last cut that have these names.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::blocks::count_bytes;
 use crate::error::CopyError;
-use crate::root::{USER_MARK, choose_mark_name};
 use crate::tree::{Entry, walk};
+use crate::write_events::has_tracepoints;
 
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
@@ -45,8 +45,7 @@ pub fn find_slow_file(path: &Path, min_bytes: u64) -> Option<PathBuf> {
     let root = Entry::open_root(path).ok()?;
     match FileSystem::of(&root).ok()?.0 {
         ZFS | TMPFS | F2FS => {}
-        // An agent without privileges gets no write events.
-        EXT4 if choose_mark_name() == USER_MARK => {}
+        EXT4 if !has_tracepoints(&root) => {}
         _ => return None,
     }
 

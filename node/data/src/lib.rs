@@ -34,7 +34,7 @@ pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password, expire_index_caches};
 pub use manifest::{LoggedCut, Manifest};
 pub use root::{Examined, examine, find_mark};
-pub use send::{CutOutcome, FREEZE_LIMIT, Original, Progress, Sender, Writers};
+pub use send::{CutOutcome, FREEZE_LIMIT, Hold, Original, PATIENCE, Progress, Proof, Sender, Writers};
 pub use staging::{
     CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,
 };

@@ -79,12 +79,17 @@ pub fn find_mark(path: &Path) -> Option<Mark> {
     Entry::open_root(path).and_then(|root| read_mark(&root)).ok()?
 }
 
-/// The attribute with the number of the cut. An agent that may use `trusted.*` believes no other.
-pub(crate) fn choose_mark_name() -> &'static str {
+/// True if the agent may use the attributes `trusted.*`.
+pub(crate) fn is_privileged() -> bool {
     let is_nested = std::fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() != FIRST_USER_NAMESPACE);
     let is_limited =
         rustix::thread::capabilities(None).is_ok_and(|it| !it.effective.contains(CapabilitySet::SYS_ADMIN));
-    if is_nested || is_limited { USER_MARK } else { TRUSTED_MARK }
+    !is_nested && !is_limited
+}
+
+/// The attribute with the number of the cut. An agent that may use `trusted.*` believes no other.
+pub(crate) fn choose_mark_name() -> &'static str {
+    if is_privileged() { TRUSTED_MARK } else { USER_MARK }
 }
 
 fn choose_lineage_name() -> String {

@@ -1,37 +1,45 @@
 //! The side that has the original, and makes the cuts.
 //!
 //! A cut is made in *rounds*. Each round collects hints, and sends the blocks that differ from the copy. The first ones
-//! run beside the application and send the bulk. The last one runs while all writers are frozen, and only fills a
-//! spool in memory, so that it never waits for the network. The files that it has cloned are read after the freeze.
+//! send the bulk. The last one needs a [`Proof`] that nothing has changed beside it.
 
 mod check;
 mod clones;
 mod content;
+mod cut;
+mod gaps;
 mod index;
 mod open_files;
 mod progress;
 mod recorder;
+mod rest;
 mod round;
 mod source;
-pub(crate) mod tail;
+mod tail;
+mod unseen;
 mod watcher;
+mod writers;
 
-use std::io;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use check::{Check, Pass};
+use cut::FreezeCause;
+pub use cut::{CutOutcome, PATIENCE, Proof};
 use dunlin_gossip::model::Lineage;
-use index::{Content, Copied};
+use gaps::Tracker;
+use index::{Content, Copied, Inode};
 use open_files::OpenFiles;
 pub use progress::Progress;
 use recorder::Recorder;
-use round::Round;
+use round::{Pace, Round};
 use source::Source;
 use tail::Tail;
-use watcher::{Hint, Watcher};
+use watcher::{Events, Hint, Watcher};
+pub use writers::{Hold, Writers};
 
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
@@ -42,10 +50,8 @@ use crate::root::{measure, read_mark, write_mark};
 use crate::tree::{Entry, Summary};
 use crate::wire::{Abilities, Channel, Command, Commit, Reply};
 
-/// The longest freeze, unless the data's owner allows more.
+/// The longest [`Hold`], unless the data's owner allows more.
 pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
-/// After a round this short, another would not shorten the freeze.
-const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// A stamp proves nothing if it is younger than this, because two writes can get the same time.
 const SETTLING: Duration = Duration::from_secs(2);
 /// An empty cut goes to the receiver only if the last one that did is older than this.
@@ -54,31 +60,23 @@ const QUIET: Duration = Duration::from_secs(6);
 const LARGE: u64 = 4 << 20;
 /// A renamed folder with fewer entries and blocks is sent again, because a rename costs the receiver two syncs.
 const MIN_RENAMED: u64 = 4_000;
-/// The changes that wait for a cut may have this many bytes more than twice the data.
-const MAX_BACKLOG: u64 = 2 << 30;
 /// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
 const MAX_ADOPTED_NUMBER: u64 = 1 << 62;
 
-/// The processes that write to the data.
-pub trait Writers: Send {
-    /// Their ids.
-    ///
-    /// # Errors
-    /// They cannot be found.
-    fn list(&mut self) -> io::Result<Vec<u32>>;
+/// A step that a test leaves out, to show that the exact model notices.
+#[cfg(test)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Omission {
+    SecondLook,
+    WriteEvents,
+    Mappings,
+}
 
-    /// Returns once all of them are frozen, with the time at which the freeze began. None if that takes too long.
-    /// [`Self::thaw`] follows either way.
-    ///
-    /// # Errors
-    /// They cannot be frozen.
-    fn freeze(&mut self) -> io::Result<Option<Instant>>;
-
-    /// Sets how long the next freezes may last, for writers that thaw by the clock. It is [`FREEZE_LIMIT`] at first.
-    fn set_limit(&mut self, _limit: Duration) {}
-
-    /// Lets them run again. Returns true if none has run or started since [`Self::freeze`].
-    fn thaw(&mut self) -> bool;
+fn read_clock(clock: libc::clockid_t) -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer outlives the call.
+    unsafe { libc::clock_gettime(clock, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// A folder or file to copy.
@@ -88,23 +86,6 @@ pub struct Original {
     pub path: PathBuf,
     /// The lineage of the cuts, if it gets the mark of each.
     pub lineage: Option<Lineage>,
-}
-
-/// The result of an attempt to make a cut.
-#[derive(Debug, Default)]
-pub struct CutOutcome {
-    /// The moment whose state the receiver now has on its disk. None if the freeze was too short for the changes.
-    pub moment: Option<Instant>,
-    /// True if nothing had changed.
-    pub is_empty: bool,
-    /// The time for which the writers were frozen.
-    pub frozen_for: Duration,
-    /// The time that it took to read and send the clones of files after the freeze.
-    pub clones_took: Duration,
-    /// The large file for which the freeze was too short, if there is one.
-    pub unfinished: Option<PathBuf>,
-    /// Why the receiver could not save its last point of history.
-    pub history_error: Option<String>,
 }
 
 /// Sends cuts of folders and files to a [`GroupCopy`](crate::GroupCopy). It must not be used after an error.
@@ -125,9 +106,21 @@ pub struct Sender {
     is_committed: bool,
     /// True if the receiver is to hear of the next cut, even if that is empty.
     pub is_awaited: bool,
-    /// The number of freezes in a row that were too short.
-    failed_freezes: u64,
-    freeze_limit: Duration,
+    /// The first of the cuts in a row that have failed, and their number.
+    failures: Option<(Instant, u32)>,
+    /// The number of those that have [stalled](CutOutcome::has_stalled).
+    stalls: u64,
+    /// The time for which cuts may fail before all writers are frozen. It is [`PATIENCE`] at first.
+    pub patience: Duration,
+    /// The longest hold. Above [`FREEZE_LIMIT`], each cut freezes all writers.
+    pub freeze_limit: Duration,
+    last_freeze: Option<(Instant, FreezeCause)>,
+    /// The cause of freezes that the receiver has heard last.
+    reported_freeze: Option<String>,
+    /// The time that the last round before a proof has taken.
+    round_took: Duration,
+    /// The time of the last cut that was not empty.
+    changed_at: Instant,
     replied_at: Instant,
     committed_at: Instant,
     /// The receiver's trouble with its history, as of the last commit.
@@ -138,13 +131,21 @@ pub struct Sender {
     /// The last scan of the writers' files, and the time before it.
     open_files: OpenFiles,
     scanned_at: SystemTime,
+    /// The files that writers open too briefly for a scan.
+    reopened: BTreeSet<Inode>,
+    tracker: Option<Tracker>,
     /// True if a tail is to follow the next cut.
     pub wants_tail: bool,
     tail: Option<Tail>,
     /// The reason for a missing tail that the receiver has heard last.
     tail_obstacle: Option<String>,
     #[cfg(test)]
-    pub(crate) omission: Option<tail::Omission>,
+    pub(crate) omission: Option<Omission>,
+    #[cfg(test)]
+    pub(crate) always_freezes: bool,
+    #[cfg(test)]
+    pub(crate) avoids_gaps: bool,
+    pub(crate) max_compared: u64,
     pub(crate) renames_from: u64,
     pub(crate) follows_from: Option<u64>,
     pub(crate) clones_from: fn(FileSystem) -> u64,
@@ -182,8 +183,14 @@ impl Sender {
             backlog: 0,
             is_committed: false,
             is_awaited: false,
-            failed_freezes: 0,
+            failures: None,
+            stalls: 0,
+            patience: PATIENCE,
             freeze_limit: FREEZE_LIMIT,
+            last_freeze: None,
+            reported_freeze: None,
+            round_took: Duration::ZERO,
+            changed_at: Instant::now(),
             replied_at: Instant::now(),
             committed_at: Instant::now(),
             history_error: None,
@@ -192,11 +199,18 @@ impl Sender {
             check: Check::Ended { was_asked: false },
             open_files: OpenFiles::default(),
             scanned_at: SystemTime::UNIX_EPOCH,
+            reopened: BTreeSet::new(),
+            tracker: None,
             wants_tail: false,
             tail: None,
             tail_obstacle: None,
             #[cfg(test)]
             omission: None,
+            #[cfg(test)]
+            always_freezes: false,
+            #[cfg(test)]
+            avoids_gaps: false,
+            max_compared: unseen::MAX_COMPARED,
             renames_from: MIN_RENAMED,
             follows_from: Some(LARGE),
             clones_from: FileSystem::min_clone_size,
@@ -217,12 +231,6 @@ impl Sender {
         self.follows_from = None;
     }
 
-    /// Sets how long the next freezes may last.
-    pub fn set_freeze_limit(&mut self, limit: Duration) {
-        self.freeze_limit = limit;
-        self.writers.set_limit(limit);
-    }
-
     /// Works as on a host without fanotify.
     #[cfg(test)]
     pub(crate) fn drop_watcher(&mut self) {
@@ -237,10 +245,11 @@ impl Sender {
         }
     }
 
-    /// True if a change is known to wait. Some changes show only in a cut.
+    /// True if a change or a stopped tail is known to wait for a cut. Some changes show only in a cut.
     #[must_use]
     pub fn has_changes(&self) -> bool {
         !self.is_committed
+            || (self.tail.is_some() && !self.has_tail())
             || self.sources.iter().any(Source::has_work)
             || self.watcher.as_ref().is_some_and(Watcher::has_events)
     }
@@ -250,8 +259,8 @@ impl Sender {
     /// # Errors
     /// A file cannot be read, or the receiver fails.
     pub fn send_changes(&mut self) -> Result<(), CopyError> {
-        self.scan_open_files(false)?;
-        self.run_round(None, false).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
+        self.scan_open_files()?;
+        self.run_round(Pace::Free, false).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
     }
 
     /// Returns once the receiver has written the files of its copy to the disk.
@@ -274,7 +283,7 @@ impl Sender {
     /// Tries to make a cut, and returns once the receiver has it on its disk.
     ///
     /// # Errors
-    /// A file cannot be read, the writers cannot be frozen, a check has found a missed write, or the receiver fails.
+    /// A file cannot be read, the writers cannot be held, a check has found a missed write, or the receiver fails.
     pub fn cut(&mut self) -> Result<CutOutcome, CopyError> {
         self.cut_with_tail().map_err(|error| self.give_up(error))
     }
@@ -286,65 +295,6 @@ impl Sender {
     pub fn finish(mut self) -> Result<u64, CopyError> {
         self.make_last_cut().map_err(|error| self.give_up(error))?;
         Ok(self.number)
-    }
-
-    fn try_cut(&mut self) -> Result<CutOutcome, CopyError> {
-        let mut outcome = CutOutcome::default();
-        let mut previous = Duration::MAX;
-        let mut moment = loop {
-            let began = Instant::now();
-            // An empty cut rests on this scan. Otherwise it only spares the freeze work, as a tail has done already.
-            if previous == Duration::MAX && (self.is_committed || !self.has_tail()) {
-                self.scan_open_files(false)?;
-            }
-            // After a failed freeze, the changes must not wait for a clone that may fail too.
-            self.run_round(None, self.failed_freezes == 0)?;
-            self.channel.flush()?;
-            let took = began.elapsed();
-            outcome.is_empty = self.is_committed && !self.sources.iter().any(Source::needs_freeze);
-            if outcome.is_empty || took < SHORT_ROUND || took > previous / 2 {
-                break began;
-            }
-            previous = took;
-        };
-        if !outcome.is_empty {
-            // Many clones that are each quick can together take longer than hashing their files.
-            let uses_clones = self.failed_freezes.is_multiple_of(2);
-            let limit = self.freeze_limit;
-            let began = self.writers.freeze().map_err(CopyError::Writers)?;
-            moment = Instant::now();
-            let is_complete = began.map_or(Ok(false), |began| self.run_round(Some(began + limit), uses_clones));
-            let has_held = self.writers.thaw();
-            outcome.frozen_for = began.map_or(limit, |began| began.elapsed().min(limit));
-            self.failed_freezes = if is_complete? && has_held { 0 } else { self.failed_freezes + 1 };
-            outcome.clones_took = self.send_clones()?;
-            if self.failed_freezes > 0 {
-                outcome.unfinished = self.sources.iter_mut().find_map(|source| source.unfinished.take());
-                self.is_committed = false;
-                let is_hopeless = self.backlog > 2 * self.count_bytes() + MAX_BACKLOG;
-                return if is_hopeless { Err(CopyError::TooBusy) } else { self.channel.flush().map(|()| outcome) };
-            }
-            if let Some(path) = self.sources.iter().find_map(|it| Some(it.path.join(it.suspects.keys().next()?))) {
-                return Err(CopyError::MissedWrite(path));
-            }
-        }
-        if std::mem::take(&mut self.is_awaited)
-            || !outcome.is_empty
-            || !matches!(self.check, Check::Routine)
-            || self.committed_at.elapsed() >= self.quiet
-        {
-            self.commit(moment)?;
-        }
-        self.log_cut();
-        Ok(CutOutcome { moment: Some(moment), history_error: self.history_error.clone(), ..outcome })
-    }
-
-    /// Returns the time that it has taken.
-    fn send_clones(&mut self) -> Result<Duration, CopyError> {
-        let began = Instant::now();
-        let (mut round, sources) = self.begin_round(None);
-        sources.iter_mut().try_for_each(|source| source.send_clones(&mut round))?;
-        Ok(began.elapsed())
     }
 
     fn log_cut(&mut self) {
@@ -373,8 +323,8 @@ impl Sender {
             }
         }
         let moment = Instant::now();
-        self.scan_open_files(false)?;
-        self.run_round(None, false)?;
+        self.scan_open_files()?;
+        self.run_round(Pace::Free, false)?;
         if has_head_start {
             self.read_done()?;
         }
@@ -399,7 +349,7 @@ impl Sender {
         self.read_done()
     }
 
-    fn begin_round(&mut self, deadline: Option<Instant>) -> (Round<'_>, &mut [Source]) {
+    fn begin_round(&mut self, pace: Pace) -> (Round<'_>, &mut [Source]) {
         let round = Round {
             channel: &mut self.channel,
             follows_from: self.follows_from.filter(|_| self.watcher.is_some()),
@@ -411,9 +361,9 @@ impl Sender {
             backlog: &mut self.backlog,
             block_size: self.block_size,
             settling: self.settling,
-            deadline,
-            may_postpone: deadline.is_some() && self.failed_freezes == 0 && self.freeze_limit == FREEZE_LIMIT,
-            is_tail: false,
+            pace,
+            may_postpone: pace.is_frozen() && self.stalls == 0 && self.freeze_limit == FREEZE_LIMIT,
+            follows_small: self.tracker.is_some(),
             renames_from: self.renames_from,
             open_files: &mut self.open_files,
             began: self.scanned_at,
@@ -423,28 +373,36 @@ impl Sender {
         (round, &mut self.sources)
     }
 
-    fn scan_open_files(&mut self, is_frozen: bool) -> Result<(), CopyError> {
-        if let Some(tail) = &mut self.tail {
-            tail.collect_events();
+    fn scan_open_files(&mut self) -> Result<(), CopyError> {
+        if let Some(tracker) = &mut self.tracker {
+            tracker.collect_events();
         }
         self.scanned_at = SystemTime::now();
         self.open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
-        if let Some(tail) = &mut self.tail {
-            tail.on_scan(&self.open_files, is_frozen, &mut self.sources);
+        for device in self.sources.iter().flat_map(|source| &source.devices) {
+            self.open_files.assume_device(*device);
+        }
+        if let Some(tracker) = &mut self.tracker {
+            tracker.on_scan(&self.open_files, &mut self.sources);
         }
         Ok(())
     }
 
-    /// Returns false if the deadline of the freeze has come first.
-    fn run_round(&mut self, deadline: Option<Instant>, uses_clones: bool) -> Result<bool, CopyError> {
+    /// The events of fanotify. None if they are unknown, so that all roots have to be walked.
+    fn drain_events(&mut self, roots: &[Entry]) -> Option<Events> {
+        self.watcher.as_mut()?.drain(roots).ok()
+    }
+
+    /// Waits for the calls that were changing the entries of the last rounds, and returns the open roots.
+    fn wait_for_visited(&mut self) -> Result<Vec<Entry>, CopyError> {
+        let wait = |source: &mut Source| source.open().and_then(|root| source.wait_for_visited(&root).map(|()| root));
+        self.sources.iter_mut().map(wait).collect()
+    }
+
+    /// Returns false if the deadline has come first.
+    fn run_round(&mut self, pace: Pace, uses_clones: bool) -> Result<bool, CopyError> {
         let clones_from = uses_clones.then_some(self.clones_from);
-        if deadline.is_some() {
-            self.scan_open_files(true)?;
-        }
-        let (round, sources) = self.begin_round(deadline);
-        for followed in sources.iter_mut().filter(|_| deadline.is_some()).flat_map(|it| it.followed.values_mut()) {
-            followed.on_freeze();
-        }
+        let (round, sources) = self.begin_round(pace);
         let is_complete = Round { clones_from, ..round }.run(sources)?;
         self.is_committed &= self.backlog == 0 && !self.sources.iter().any(Source::has_unsent);
         Ok(is_complete)
@@ -452,7 +410,7 @@ impl Sender {
 
     /// Ends a cut.
     fn commit(&mut self, moment: Instant) -> Result<(), CopyError> {
-        let (mut round, sources) = self.begin_round(None);
+        let (mut round, sources) = self.begin_round(Pace::Free);
         sources.iter_mut().try_for_each(|source| source.send_links(&mut round))?;
         sources.iter_mut().try_for_each(|source| source.send_folders(&mut round))?;
         let mut bytes = 0;

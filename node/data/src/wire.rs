@@ -114,6 +114,8 @@ pub(crate) enum Command {
     TailObstacle(Option<String>),
     /// Gives a folder a name that is free. Needs [`Abilities::takes_renames`].
     Rename { from: WirePath, to: WirePath },
+    /// Says whom the sender has lately frozen, and why. Needs [`Abilities::takes_freeze_causes`].
+    FreezeCause(Option<String>),
 }
 
 /// The commands that a receiver takes for a root, beyond those of version 0.3.0.
@@ -123,17 +125,19 @@ pub(crate) enum Command {
 pub(crate) struct Abilities {
     pub(crate) takes_tails: bool,
     pub(crate) takes_renames: bool,
+    pub(crate) takes_freeze_causes: bool,
 }
 
 impl Abilities {
     pub(crate) fn encode(self) -> Reply {
-        let index = u32::from(self.takes_tails) | u32::from(self.takes_renames) << 1;
+        let index =
+            u32::from(self.takes_tails) | u32::from(self.takes_renames) << 1 | u32::from(self.takes_freeze_causes) << 2;
         Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
     }
 
     pub(crate) fn decode(blocks: &[Block]) -> Self {
         let bits = blocks.first().map_or(0, |block| block.index);
-        Self { takes_tails: bits & 1 != 0, takes_renames: bits & 2 != 0 }
+        Self { takes_tails: bits & 1 != 0, takes_renames: bits & 2 != 0, takes_freeze_causes: bits & 4 != 0 }
     }
 }
 

@@ -65,14 +65,15 @@ function describeData({ volumes, action, home, other, why, without, is_behind: i
     ? `has a copy of ${bytes(copy.bytes)} that lacks up to ${Math.ceil(copy.behind_ms / 1000)} s of writes`
     : 'should have a copy, but does not report it';
   const caches = without.length ? ` without ${without.join(', ')}` : '';
-  if (action === 'take-over') return `${other} ${figures}, and takes over${caches}`;
+  const loss = why ? `; it loses those, because ${why}` : '';
+  if (action === 'take-over') return `${other} ${figures}, and takes over${caches}${loss}`;
   const options = [...without.map((name) => `--without ${name}`), ...(isBehind ? ['--force'] : [])];
   const command = ['dunlin volume promote', volumes[0], ...options].join(' ');
   return [`${other} ${figures}${why && `, and could not take over: ${why}`}`, h('div', h('code', command))];
 }
 
 function dataBadge({ action, copy, why }) {
-  if (action === 'take-over') return badge('ok', 'taken over');
+  if (action === 'take-over') return badge(why ? 'warn' : 'ok', 'taken over');
   if (action === 'stop') return badge('bad', 'stopped');
   if (action === 'promote') return badge(copy && !why ? 'ok' : 'warn', 'copied');
   return action === 'unprotect' ? badge('warn', 'one copy') : badge('bad', 'lost');

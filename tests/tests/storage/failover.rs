@@ -198,6 +198,13 @@ fn volume_ls_says_why_a_group_with_failover_has_no_tail() {
         let listed = site.hosts[1].sh("dunlin volume ls 2>&1");
         if listed.contains("because its home's file system is not ext4 or XFS") { Ok(()) } else { Err(listed) }
     });
+
+    let listed = home.sh("dunlin volume ls 2>&1");
+    assert!(listed.contains("copying it freezes its containers"), "{listed}");
+    for option in ["--lose node=h1", "--lose-any"] {
+        let said = home.sh(&format!("dunlin whatif {option}"));
+        assert!(said.contains("it would lose those, because its home's file system is not ext4 or XFS"), "{said}");
+    }
 }
 
 #[test]

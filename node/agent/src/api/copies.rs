@@ -1,6 +1,6 @@
 //! The routes about second copies of data and their history. The nodes that hold them have the figures.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -87,13 +87,19 @@ impl Held {
         Some(format!("much of its group was deleted; `dunlin volume history {volume}` has the state from before"))
     }
 
-    /// The note on a copy that gets no writes between its cuts.
-    fn describe_missing_tail(&self) -> Option<String> {
-        let why = match self.copy.takes_tails {
-            true => self.copy.tail_obstacle.as_deref()?,
-            false => "its standby runs an older version",
-        };
-        Some(format!("a takeover would lose its last seconds of writes, because {why}"))
+    /// Why the copy gets no writes between its cuts.
+    fn explain_missing_tail(&self) -> Option<&str> {
+        if self.copy.takes_tails {
+            self.copy.tail_obstacle.as_deref()
+        } else {
+            Some("its standby runs an older version")
+        }
+    }
+
+    /// The note on a copy whose cuts need a freeze.
+    fn describe_freezes(&self) -> Option<String> {
+        let cause = self.copy.freeze_cause.as_ref()?;
+        Some(format!("copying it freezes {cause}; a freeze can end a read or a write early, as a signal does"))
     }
 
     fn into_surveyed(self) -> SurveyedCopy {
@@ -171,10 +177,18 @@ async fn survey_nodes(
 
 /// The rows of all volumes, with the figures of their standbys.
 pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow>, Rejection> {
+    list_with_missing_tails(context).await.map(|(rows, _)| rows)
+}
+
+/// The rows with their figures, and the reason for each volume that should have a tail and has none.
+pub(super) async fn list_with_missing_tails(
+    context: &Context,
+) -> Result<(Vec<VolumeRow>, BTreeMap<String, String>), Rejection> {
     let (held, _) = survey(context, None).await?;
     let complete = move |node: &Node| {
         let view = node.view();
         let mut rows = query::volumes(node);
+        let mut missing_tails = BTreeMap::new();
         for row in &mut rows {
             let volume = VolumeName(row.volume.clone());
             let Some((id, group)) = view.group_of(&volume) else { continue };
@@ -183,8 +197,12 @@ pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow
                 it.copy.group == id && group.standby == Some(it.node) && covers(current.map(|(root, _)| root), &volume)
             };
             row.notes.extend(held.iter().find(is_copy).and_then(|it| it.describe_deletion(&volume)));
-            if view.wants_failover(group) {
-                row.notes.extend(held.iter().find(is_copy).and_then(Held::describe_missing_tail));
+            row.notes.extend(held.iter().find(is_copy).and_then(Held::describe_freezes));
+            if view.wants_failover(group)
+                && let Some(why) = held.iter().find(is_copy).and_then(Held::explain_missing_tail)
+            {
+                row.notes.push(format!("a takeover would lose its last seconds of writes, because {why}"));
+                missing_tails.insert(row.volume.clone(), why.to_owned());
             }
             // A standby whose clock has gone back does not know the age of its copy.
             row.copy = held.iter().find(is_copy).filter(|it| it.copy.at <= it.copy.now).map(|it| CopyFigures {
@@ -196,7 +214,7 @@ pub(super) async fn list_with_figures(context: &Context) -> Result<Vec<VolumeRow
             let is_fed = row.copy_state == "current" && row.state.as_deref() == Some("alive");
             row.idle = is_fed && held.iter().find(is_copy).is_some_and(|it| it.copy.is_idle);
         }
-        rows
+        (rows, missing_tails)
     };
     context.handle.read(complete).await
 }

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::context::{Context, write_timeout};
-use super::copies::list_with_figures;
+use super::copies::list_with_missing_tails;
 use super::router::{ApiCall, Router};
 use crate::data::copies::host_paths::{find_bare_mount_point, list_missing};
 use crate::data::copies::peers::{BARE_MOUNT_POINT, MISSING_PATHS};
@@ -40,10 +40,15 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let mut supposed = check_host_paths(&call.context, supposed).await?;
     let is_promotion = |change: &DataChange| [DataChange::PROMOTE, DataChange::TAKE_OVER].contains(&&*change.action);
     if supposed.data.iter().any(is_promotion) {
-        let rows = list_with_figures(&call.context).await?;
+        let (rows, missing_tails) = list_with_missing_tails(&call.context).await?;
         for change in supposed.data.iter_mut().filter(|change| is_promotion(change)) {
             change.copy =
                 rows.iter().filter(|row| change.volumes.contains(&row.volume)).find_map(|row| row.copy.clone());
+            if change.action == DataChange::TAKE_OVER
+                && let Some(why) = change.volumes.iter().find_map(|volume| missing_tails.get(volume))
+            {
+                change.why.clone_from(why);
+            }
         }
     }
     Ok(supposed)

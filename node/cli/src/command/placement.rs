@@ -1,8 +1,10 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::{
-    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListRisks, Move,
-    PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf, WhatIfBody,
+    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListRisks, ListVolumes,
+    Move, PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::query::ask::Change;
 use dunlin_core::text::listed;
@@ -46,7 +48,10 @@ fn summarize(planned: &Planned) -> String {
 
 pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
     if args.lose_any {
-        return show(&fetch(client, ListRisks, &args.listing)?, &args.listing, print_risks);
+        return show(&fetch(client, ListRisks, &args.listing)?, &args.listing, |rows| {
+            print_risks(rows)?;
+            print_missing_tails(client)
+        });
     }
     let body = WhatIfBody { changes: parse_changes(args)? };
     let answer = client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)?;
@@ -59,6 +64,21 @@ fn print_risks(rows: Vec<RiskRow>) -> Result<(), Failure> {
         table.row([row.stack, listed(row.nodes), row.why, row.remedy].iter().map(|text| cell(text)).collect());
     }
     table.print("each application would survive the loss of any one node")
+}
+
+/// Prints the takeovers that would lose more than the last moments.
+fn print_missing_tails(client: &Client) -> Result<(), Failure> {
+    // Such data has a note.
+    let volumes = client.get(ListVolumes)?.into_iter().filter(|row| row.armed && !row.notes.is_empty());
+    for home in volumes.map(|row| row.node_id).collect::<BTreeSet<_>>() {
+        let body = WhatIfBody { changes: vec![Change::Lose(format!("node={home}"))] };
+        for change in client.send(WhatIf, &body, TIMEOUT)?.data {
+            if change.action == DataChange::TAKE_OVER && !change.why.is_empty() {
+                render::print_line(&cell(&describe_data(&change)))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Says whether an application would survive, or else why not and what to do. One line for each reason.
@@ -109,7 +129,8 @@ pub(super) fn describe_data(change: &DataChange) -> String {
             if action == DataChange::TAKE_OVER {
                 let caches =
                     if without.is_empty() { String::new() } else { format!(" without {}", listed(without.clone())) };
-                return format!("{names}: {figures}, and would take over{caches}");
+                let loss = if why.is_empty() { String::new() } else { format!("; it would lose those, because {why}") };
+                return format!("{names}: {figures}, and would take over{caches}{loss}");
             }
             let obstacle = if why.is_empty() { String::new() } else { format!(", and could not take over: {why}") };
             let first = volumes.first().map_or("", String::as_str);

@@ -126,6 +126,7 @@ impl<'a> Receiver<'a> {
 
     fn take_commands(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
         self.reply(&Reply::Ready(self.copy.cut().map_or(0, |cut| cut.number)))?;
+        *lock(&self.copy.freeze_cause) = None;
         let mut payload = Vec::new();
         for count in 1_u64.. {
             let command = read_frame(&mut self.channel.input)?;
@@ -148,6 +149,7 @@ impl<'a> Receiver<'a> {
                     self.knows_tails = true;
                     *lock(&self.copy.tail_obstacle) = obstacle;
                 }
+                Command::FreezeCause(cause) => *lock(&self.copy.freeze_cause) = cause,
                 Command::Suspect => {
                     self.journal.forget_gap();
                     self.copy.mark_suspect()?;
@@ -346,7 +348,7 @@ impl<'a> Receiver<'a> {
             })?;
         }
         self.staging().check_room(wanted.saturating_sub(present))?;
-        self.channel.queue(&Abilities { takes_tails: true, takes_renames }.encode(), &[]);
+        self.channel.queue(&Abilities { takes_tails: true, takes_renames, takes_freeze_causes: true }.encode(), &[]);
         self.reply(&Reply::Done)
     }
 

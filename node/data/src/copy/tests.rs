@@ -43,7 +43,7 @@ impl Shadow {
             is_gap = matches!(command, Command::Gap);
             match command {
                 Command::Select(_) | Command::List { .. } | Command::Commit(_) => {}
-                Command::Gap | Command::TailObstacle(_) => {}
+                Command::Gap | Command::TailObstacle(_) | Command::FreezeCause(_) => {}
                 change => self.applier.apply(&self.staging, change, &payload).unwrap(),
             }
         }

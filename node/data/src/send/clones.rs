@@ -1,4 +1,4 @@
-//! Clones large files in a freeze, so that the sender can read them after it. Needs Btrfs, or XFS with reflinks.
+//! Clones large files in the last round, so that the sender can read them later. Needs Btrfs, or XFS with reflinks.
 //!
 //! A clone never has a name. The kernel frees it when it is closed, or at the first mount after a power cut.
 

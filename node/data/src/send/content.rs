@@ -1,14 +1,14 @@
 //! Sends the blocks of a regular file that differ from its copy. It reads the whole file, unless write events name the
-//! ranges that were written. A freeze only clones a large file, if its file system can do that.
+//! ranges that were written. The last round only clones a large file, if its file system can do that.
 
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::Round;
 use super::clones::start_writeback;
 use super::index::{Content, Inode, inode_of};
 use super::open_files::Access;
+use super::round::{Pace, Round};
 use super::source::Source;
 use super::watcher::Hint;
 use crate::attributes::Attributes;
@@ -16,18 +16,18 @@ use crate::blocks::{Block, Blocks, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, Identity, stamp_of};
 use crate::wire::{Command, Kind};
-use crate::write_events::{FileWatch, Written, wait_for_lock};
+use crate::write_events::{FileWatch, Written};
 
 /// The most files of a root that are followed.
 const MAX_FOLLOWED: usize = 320;
-/// A tail also follows files of this size that stay open, while the root has fewer followed files than that.
+/// Gaps also follow files of this size that stay open, while the root has fewer followed files than that.
 const SMALL: u64 = 64 << 10;
 const MAX_FOLLOWED_WITH_SMALL: usize = 64;
 /// A file is no longer followed after this long without a write, because the events slow all writes on the host a bit.
 const IDLE: Duration = Duration::from_secs(600);
 /// A followed file of this size is not read whole in the first freeze that asks for it, but right after that freeze.
 const TOO_LARGE_TO_FREEZE: u64 = 32 << 20;
-/// The most files of a root that one freeze clones. Each takes a descriptor.
+/// The most files of a root that one round clones. Each takes a descriptor.
 const MAX_CLONES: usize = 128;
 const ALL: Range<u32> = 0..u32::MAX;
 
@@ -44,8 +44,8 @@ pub(super) struct Followed {
     watch: FileWatch,
     identity: Identity,
     unread: Unread,
-    /// True if the next freeze has to read all of it: an operation that no range describes may still be in progress.
-    needs_freeze: bool,
+    /// True if an operation that no range describes may still be in progress. All of it is read once that has ended.
+    is_in_doubt: bool,
     written_at: Instant,
 }
 
@@ -57,36 +57,52 @@ impl Followed {
             (Written::Ranges(_), Unread::All) => {}
             (Written::Unknown, unread) => {
                 *unread = Unread::All;
-                self.needs_freeze = true;
+                self.is_in_doubt = true;
             }
         }
         self.written_at = Instant::now();
     }
 
-    pub(super) const fn needs_freeze(&self) -> bool {
-        self.needs_freeze
+    pub(super) const fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.written_at.elapsed() > IDLE
     }
 
-    /// Records that no writer is in the middle of an operation.
-    pub(super) fn on_freeze(&mut self) {
-        self.collect();
-        if std::mem::take(&mut self.needs_freeze) {
+    pub(super) const fn has_unread(&self) -> bool {
+        !matches!(&self.unread, Unread::Ranges(ranges) if ranges.is_empty())
+    }
+
+    pub(super) fn read_again_if_in_doubt(&mut self) {
+        if self.is_in_doubt {
             self.unread = Unread::All;
+        }
+    }
+
+    /// Records that each operation from before the last [`Self::collect`] has ended.
+    pub(super) fn end_doubt(&mut self) {
+        self.read_again_if_in_doubt();
+        self.is_in_doubt = false;
+    }
+
+    /// Keeps the blocks that a round has taken and not finished for the next one.
+    fn put_back(&mut self, blocks: &[Range<u32>], block_size: u64) {
+        let offset = |index: u32| u64::from(index) * block_size;
+        if let Unread::Ranges(ranges) = &mut self.unread {
+            ranges.extend(blocks.iter().map(|blocks| offset(blocks.start)..offset(blocks.end)));
         }
     }
 
     /// Takes the indexes of the blocks to read.
     fn take(&mut self, block_size: u64, is_frozen: bool) -> Vec<Range<u32>> {
         let index = |index: u64| u32::try_from(index).unwrap_or(u32::MAX);
-        self.needs_freeze &= !is_frozen;
+        self.is_in_doubt &= !is_frozen;
         match std::mem::replace(&mut self.unread, Unread::Ranges(Vec::new())) {
-            Unread::Ranges(ranges) => {
-                ranges.iter().map(|it| index(it.start / block_size)..index(it.end.div_ceil(block_size))).collect()
-            }
+            Unread::Ranges(ranges) => merge(
+                ranges.iter().map(|it| index(it.start / block_size)..index(it.end.div_ceil(block_size))).collect(),
+            ),
             Unread::All => vec![ALL],
         }
     }
@@ -113,7 +129,7 @@ pub(super) struct FileState {
     attributes: Attributes,
     digest: u64,
     inode: Inode,
-    stamp: u64,
+    pub(super) stamp: u64,
     is_settled: bool,
 }
 
@@ -182,10 +198,10 @@ impl Source {
             return;
         }
         let is_busy = (access.is_some() || hint == Hint::Written) && access != Some(Access::Mapped);
-        let takes_small = round.is_tail && access.is_some() && self.followed.len() < MAX_FOLLOWED_WITH_SMALL;
+        let takes_small = round.follows_small && access.is_some() && self.followed.len() < MAX_FOLLOWED_WITH_SMALL;
         let min_size = round.follows_from.map(|size| if takes_small { size.min(SMALL) } else { size });
         let is_large = min_size.is_some_and(|size| file.metadata.len() >= size);
-        if is_busy && is_large && round.deadline.is_none() && self.followed.len() < MAX_FOLLOWED {
+        if is_busy && is_large && round.pace == Pace::Free && self.followed.len() < MAX_FOLLOWED {
             let folder = self.path.join(path).parent().and_then(|parent| match self.id {
                 Some(_) => self.open().ok(),
                 None => Entry::open_root(parent).ok(),
@@ -195,7 +211,7 @@ impl Source {
             };
             let identity = file.identity();
             let followed =
-                Followed { watch, identity, unread: Unread::All, needs_freeze: true, written_at: Instant::now() };
+                Followed { watch, identity, unread: Unread::All, is_in_doubt: true, written_at: Instant::now() };
             self.followed.insert(path.to_owned(), followed);
         }
     }
@@ -207,11 +223,11 @@ impl Source {
             && self.cloner.accepts(file)
     }
 
-    /// True if a freeze is due, and would read the file again. A new file is not deferred, because it takes long.
+    /// True if a last round is due, and would read the file again. A new file is not deferred, because it takes long.
     fn should_defer(&self, round: &Round<'_>, path: &Path, file: &Entry) -> bool {
         let Some(copied) = self.index.get(path).filter(|copied| copied.stamp != 0) else { return false };
-        let is_freeze_due = copied.stamp != stamp_of(file) || *round.backlog > 0;
-        round.deadline.is_none() && is_freeze_due && !round.is_settled(file)
+        let is_cut_due = copied.stamp != stamp_of(file) || *round.backlog > 0;
+        round.pace == Pace::Free && is_cut_due && !round.is_settled(file)
     }
 
     /// Updates the copy of a file that the index has, or leaves that to [`Self::send_clones`].
@@ -227,9 +243,9 @@ impl Source {
         let label = self.path.join(path);
         let reopened;
         let mut file = file;
-        if round.is_tail {
+        if !round.pace.is_frozen() {
             // A write can send its only event before it changes the size.
-            reopened = wait_for_lock(file).and_then(|()| file.open(Path::new(""))).at(&label)?;
+            reopened = self.wait_for_lock(file).and_then(|()| file.open(Path::new(""))).at(&label)?;
             file = &reopened;
             self.visited.insert(path.to_owned());
         }
@@ -245,10 +261,10 @@ impl Source {
         let count = u32::try_from(size.div_ceil(round.block_size)).unwrap_or(u32::MAX);
         let mut ranges = vec![ALL];
         if let Some(followed) = self.followed.get_mut(path) {
-            ranges = followed.take(round.block_size, round.deadline.is_some());
+            ranges = followed.take(round.block_size, round.pace.is_frozen());
             if ranges == [ALL] && round.may_postpone && size > TOO_LARGE_TO_FREEZE {
                 followed.unread = Unread::All;
-                round.deadline = Some(Instant::now());
+                round.pace = Pace::Frozen(Instant::now());
                 self.add_hint(path.to_owned(), hint);
                 return Ok(());
             }
@@ -268,7 +284,7 @@ impl Source {
         }
 
         let attributes = Attributes::read(file).at(&label)?;
-        let clone = match round.deadline {
+        let clone = match round.pace.deadline() {
             Some(deadline) if should_clone => self.cloner.clone_file(file, &label, round.cloned_bytes, deadline),
             _ => None,
         };
@@ -294,7 +310,7 @@ impl Source {
         }
     }
 
-    /// Keeps a clone for the end of the freeze. Until then, a writer that is not frozen may change or remove its file.
+    /// Keeps a clone for the end of the hold. Until then, a writer that is not frozen may change or remove its file.
     fn keep_clone(&mut self, round: &mut Round<'_>, path: &Path, state: FileState) -> Result<(), CopyError> {
         self.index.set_inode(path, state.inode);
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
@@ -308,7 +324,12 @@ impl Source {
         Ok(())
     }
 
-    /// Sends the files that the last freeze has cloned, and frees their clones.
+    /// Frees the clones of a round that a writer has disturbed, and leaves their files to the next one.
+    pub(super) fn discard_clones(&mut self) {
+        self.deferred.extend(std::mem::take(&mut self.clones).into_keys());
+    }
+
+    /// Sends the files that the last round has cloned, and frees their clones.
     pub(super) fn send_clones(&mut self, round: &mut Round<'_>) -> Result<(), CopyError> {
         for (path, state) in std::mem::take(&mut self.clones) {
             #[cfg(test)]
@@ -352,13 +373,13 @@ impl Source {
         copied.content = Content::of(blocks);
         copied.attributes = digest;
         copied.stamp = stamp;
-        let is_unproven = self.followed.get(path).is_some_and(Followed::needs_freeze);
+        let is_unproven = self.followed.get(path).is_some_and(Followed::is_in_doubt);
         copied.is_settled = is_settled && is_complete && !is_unproven;
         if !is_complete {
             // The label of a root that is a file ends with a slash.
             self.unfinished = (size > TOO_LARGE_TO_FREEZE).then(|| label.components().collect());
             if let Some(followed) = self.followed.get_mut(path) {
-                followed.unread = Unread::All;
+                followed.put_back(ranges, round.block_size);
             }
             self.add_hint(path.to_owned(), hint);
         } else if self.suspects.get(path).is_some_and(|it| it.is_none_or(|at| ranges.iter().any(|it| it.contains(&at))))

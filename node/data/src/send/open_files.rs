@@ -24,8 +24,10 @@ pub(super) struct OpenFiles {
     pub(super) access: BTreeMap<Inode, Access>,
     /// The files with a shared mapping that `mprotect` may make writable.
     pub(super) mapped_read_only: BTreeSet<Inode>,
-    /// The inode numbers of the mapped files that only `/proc/PID/maps` has named, and whether the mapping is writable.
-    unresolved: BTreeSet<(u64, bool)>,
+    /// The processes that have each file mapped for writing.
+    pub(super) mappers: BTreeMap<Inode, BTreeSet<u32>>,
+    /// The mappings that only `/proc/PID/maps` has named: the process, the inode's number, and whether it is writable.
+    unresolved: BTreeSet<(u32, u64, bool)>,
 }
 
 impl OpenFiles {
@@ -34,9 +36,10 @@ impl OpenFiles {
         *known = access.max(*known);
     }
 
-    fn add_mapping(&mut self, file: Identity, is_writable: bool) {
+    fn add_mapping(&mut self, pid: u32, file: Identity, is_writable: bool) {
         if is_writable {
             self.add(file, Access::Mapped);
+            self.mappers.entry(inode_of(file)).or_default().insert(pid);
         } else {
             self.add(file, Access::Buffered);
             self.mapped_read_only.insert(inode_of(file));
@@ -50,8 +53,8 @@ impl OpenFiles {
 
     /// Assumes that each unresolved mapping is on this device too. A file that is mistaken for one is only read more.
     pub(super) fn assume_device(&mut self, device: u64) {
-        for (number, is_writable) in self.unresolved.clone() {
-            self.add_mapping((device, number), is_writable);
+        for (pid, number, is_writable) in self.unresolved.clone() {
+            self.add_mapping(pid, (device, number), is_writable);
         }
     }
 }
@@ -84,12 +87,12 @@ pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
             }
             match fs::metadata(link) {
                 // A file without a name can get one before the next scan.
-                Ok(file) if file.is_file() => found.add_mapping((file.dev(), file.ino()), is_writable),
+                Ok(file) if file.is_file() => found.add_mapping(*pid, (file.dev(), file.ino()), is_writable),
                 Ok(_) => {}
                 // An unprivileged LXC may not follow these links.
                 Err(_) => {
-                    found.add_mapping(identity, is_writable);
-                    found.unresolved.insert((identity.1, is_writable));
+                    found.add_mapping(*pid, identity, is_writable);
+                    found.unresolved.insert((*pid, identity.1, is_writable));
                 }
             }
         }

@@ -16,10 +16,34 @@ use crate::packing::Packer;
 use crate::tree::{Entry, changed_at};
 use crate::wire::{Channel, Command};
 
-/// The most bytes that a freeze may spool.
+/// The most bytes that a hold may spool.
 const MAX_SPOOL: usize = 64 << 20;
 /// A direct write gets its time before it reaches the disk, which may take this many times the settling time.
 const DIRECT_SETTLING: u32 = 30;
+
+/// The conditions of a round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// It may wait for the network.
+    Free,
+    /// It only fills the spool, until this deadline. Writers may run.
+    Held(Instant),
+    /// It only fills the spool, until this deadline. No writer runs, so none holds a lock.
+    Frozen(Instant),
+}
+
+impl Pace {
+    pub(super) const fn deadline(self) -> Option<Instant> {
+        match self {
+            Self::Free => None,
+            Self::Held(deadline) | Self::Frozen(deadline) => Some(deadline),
+        }
+    }
+
+    pub(super) const fn is_frozen(self) -> bool {
+        matches!(self, Self::Frozen(_))
+    }
+}
 
 /// The state that all roots share during one round.
 pub(super) struct Round<'a> {
@@ -31,17 +55,16 @@ pub(super) struct Round<'a> {
     pub(super) backlog: &'a mut u64,
     pub(super) block_size: u64,
     pub(super) follows_from: Option<u64>,
-    /// The size from which files are cloned in a freeze, and left unread before it.
+    /// The size from which files are cloned in the last round, and left unread before it.
     pub(super) clones_from: Option<fn(FileSystem) -> u64>,
-    /// The bytes that this freeze has cloned in all roots, which may share a disk.
+    /// The bytes that this round has cloned in all roots, which may share a disk.
     pub(super) cloned_bytes: u64,
     pub(super) settling: Duration,
-    /// The end of the freeze, if the writers are frozen.
-    pub(super) deadline: Option<Instant>,
+    pub(super) pace: Pace,
     /// True if the freeze had better fail than read a large file whole.
     pub(super) may_postpone: bool,
-    /// True between two cuts, where no freeze follows that would read a file again.
-    pub(super) is_tail: bool,
+    /// True if small open files are followed too, because a search for a gap reads them often.
+    pub(super) follows_small: bool,
     /// The number of entries and blocks from which a folder is renamed in the copy.
     pub(super) renames_from: u64,
     pub(super) open_files: &'a mut OpenFiles,
@@ -60,8 +83,8 @@ impl Round<'_> {
         if let Some(recorder) = self.recorder {
             recorder.on_sent(root, command);
         }
-        // A freeze waits neither for the network nor for compression.
-        if self.deadline.is_some() {
+        // A hold waits neither for the network nor for compression.
+        if self.pace != Pace::Free {
             self.channel.queue(command, payload);
             return Ok(());
         }
@@ -73,9 +96,9 @@ impl Round<'_> {
         self.channel.send(command, payload)
     }
 
-    /// True if the freeze has to end.
+    /// True if the hold has to end.
     pub(super) fn is_spent(&self) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= Instant::now() || self.channel.spool.len() > MAX_SPOOL)
+        self.pace.deadline().is_some_and(|deadline| deadline <= Instant::now() || self.channel.spool.len() > MAX_SPOOL)
     }
 
     pub(super) fn is_mapped(&self, file: &Entry) -> bool {
@@ -110,9 +133,6 @@ impl Round<'_> {
     /// Sends all that has changed before the round. Returns false if its budget was spent first.
     pub(super) fn run(&mut self, sources: &mut [Source]) -> Result<bool, CopyError> {
         let roots: Vec<Entry> = sources.iter().map(Source::open).collect::<Result<_, _>>()?;
-        for device in sources.iter().flat_map(|source| &source.devices) {
-            self.open_files.assume_device(*device);
-        }
         let mut events = self.watcher.as_mut().and_then(|watcher| watcher.drain(&roots).ok());
         if let Some(events) = &mut events {
             for inode in self.open_files.access.keys() {
@@ -120,9 +140,7 @@ impl Round<'_> {
             }
         }
         for source in sources.iter_mut() {
-            for path in std::mem::take(&mut source.deferred) {
-                source.add_hint(path, Hint::Written);
-            }
+            source.recall_deferred();
             source.followed.retain(|_, followed| !followed.is_idle());
             let regular = source.followed.keys().cloned().chain(source.id.is_none().then(PathBuf::new));
             for path in regular.collect::<Vec<_>>() {
@@ -141,7 +159,7 @@ impl Round<'_> {
                 return Ok(false);
             }
             // A writer that is not frozen, such as an editor on the host, may have changed what this round has read.
-            match self.watcher.as_mut().filter(|watcher| self.deadline.is_some() && watcher.has_events()) {
+            match self.watcher.as_mut().filter(|watcher| self.pace.is_frozen() && watcher.has_events()) {
                 Some(watcher) => events = watcher.drain(&roots).ok(),
                 None => return Ok(true),
             }
@@ -151,7 +169,7 @@ impl Round<'_> {
 
 /// Turns events into hints. Without events, or after their overflow, all roots are walked.
 pub(super) fn distribute(events: Option<Events>, sources: &mut [Source]) {
-    let Events { named, files, has_overflowed } =
+    let Events { named, files, has_overflowed, .. } =
         events.unwrap_or_else(|| Events { has_overflowed: true, ..Events::default() });
     for (root, path, hint) in named {
         sources[root].add_hint(path, hint);

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::wire::codec;
 
-use super::Round;
 use dunlin_gossip::model::Lineage;
 
 use super::clones::Cloner;
 use super::content::{FileState, Followed};
 use super::index::{Copied, Index, Inode, inode_of};
+use super::round::{Pace, Round};
 use super::watcher::Hint;
 use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
@@ -24,6 +24,10 @@ use crate::file_system::FileSystem;
 use crate::staging::CopyId;
 use crate::tree::{Entry, Identity, rebase, remove_below, rename_below, stamp_of};
 use crate::wire::{Abilities, Command, Kind, Shape};
+use crate::write_events::wait_for_lock;
+
+/// A long round waits for the locks of its entries once it has visited this many, so that their paths need no memory.
+const MAX_VISITED: usize = 4_096;
 
 /// The names of a file that has several. Only the first is ever written to.
 #[derive(Debug)]
@@ -73,17 +77,17 @@ pub(super) struct Source {
     pub(super) hints: BTreeMap<PathBuf, Hint>,
     /// The folders that are gone, and the hints below them. They are removed last, because they may have a new name.
     vanished: BTreeMap<PathBuf, Hint>,
-    /// The entries that a tail has looked at, and for whose locks it has yet to wait.
+    /// The entries that rounds have looked at, and for whose locks the sender has yet to wait.
     pub(super) visited: BTreeSet<PathBuf>,
     pub(super) abilities: Abilities,
     /// The large files whose writes are known by range.
     pub(super) followed: BTreeMap<PathBuf, Followed>,
     pub(super) cloner: Cloner,
-    /// The files that the last round has not read, because the freeze will clone them.
+    /// The files that a round has not read, because the last one will clone them.
     pub(super) deferred: BTreeSet<PathBuf>,
-    /// The files that this freeze has cloned.
+    /// The files that the last round has cloned.
     pub(super) clones: BTreeMap<PathBuf, FileState>,
-    /// The large file that this freeze was reading when it had to end.
+    /// The large file that the last round was reading when it had to end.
     pub(super) unfinished: Option<PathBuf>,
     /// The entries that a check has found changed, each with a block that differs. A hint must explain that.
     pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
@@ -158,9 +162,38 @@ impl Source {
         !self.unsent_links.is_empty() || !self.unsent_folders.is_empty()
     }
 
-    /// True if only a freeze can confirm the cut, although nothing may have changed.
-    pub(super) fn needs_freeze(&self) -> bool {
-        !self.suspects.is_empty() || !self.deferred.is_empty() || self.followed.values().any(Followed::needs_freeze)
+    /// True if a call that is still in progress may explain a finding, or may change a followed file.
+    pub(super) fn has_doubts(&self) -> bool {
+        !self.suspects.is_empty() || self.followed.values().any(Followed::is_in_doubt)
+    }
+
+    pub(super) fn recall_deferred(&mut self) {
+        for path in std::mem::take(&mut self.deferred) {
+            self.add_hint(path, Hint::Written);
+        }
+    }
+
+    /// Waits for a call that is changing an entry.
+    pub(super) fn wait_for_lock(&self, entry: &Entry) -> io::Result<()> {
+        if entry.metadata.is_file() && self.file_system.stamps_after_writing() { Ok(()) } else { wait_for_lock(entry) }
+    }
+
+    /// The visited entries and the folders above them. A folder comes after its entries, because a rename in it can
+    /// mislead the search for them.
+    pub(super) fn list_visited(&self) -> Vec<PathBuf> {
+        let paths: BTreeSet<&Path> = self.visited.iter().flat_map(|path| path.ancestors()).collect();
+        paths.into_iter().rev().map(Path::to_owned).collect()
+    }
+
+    /// Waits for the calls that were changing the visited entries. Each sends an event before it releases its lock.
+    pub(super) fn wait_for_visited(&mut self, root: &Entry) -> Result<(), CopyError> {
+        for path in self.list_visited() {
+            if let Some(entry) = root.find(&path, &self.path)? {
+                self.wait_for_lock(&entry).at(&self.path.join(path))?;
+            }
+        }
+        self.visited.clear();
+        Ok(())
     }
 
     /// Looks at the entries that have hints, until the round's budget is spent.
@@ -168,7 +201,10 @@ impl Source {
         while !round.is_spent()
             && let Some((path, hint)) = self.hints.pop_first()
         {
-            if round.is_tail {
+            if round.pace == Pace::Free && self.visited.len() > MAX_VISITED {
+                self.wait_for_visited(root)?;
+            }
+            if !round.pace.is_frozen() {
                 self.visited.insert(path.clone());
             }
             if hint == Hint::Replaced {
@@ -200,7 +236,7 @@ impl Source {
         while !round.is_spent()
             && let Some((path, _)) = self.vanished.pop_first()
         {
-            if round.is_tail {
+            if !round.pace.is_frozen() {
                 self.visited.insert(path.clone());
             }
             match root.find(&path, &self.path)? {

@@ -1,28 +1,24 @@
 //! Sends each write between two cuts at once, and tells the receiver where its journal may end.
 //!
-//! At a *gap*, no event waits, although the sender has waited for the lock of each entry that it has read. So it has
-//! sent each call that has returned, and no part of one that holds a lock. That is only true while each write has an
-//! event. In doubt the tail stops, and the next cut decides again.
+//! It may end at each [gap](super::gaps). In doubt the tail stops, and the next cut decides again.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::AsFd as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::io::Errno;
 
-use super::Sender;
-use super::index::{Inode, inode_of};
-use super::open_files::{Access, OpenFiles};
-use super::round::{Round, distribute};
+use super::gaps::{Budget, Search, Tracker};
+use super::open_files::Access;
+use super::round::Pace;
 use super::source::Source;
-use super::watcher::{Hint, Watcher};
-use crate::error::{AtPath as _, CopyError};
-use crate::tree::{Entry, stamp_of};
+use super::watcher::Watcher;
+use super::{CutOutcome, Sender, read_clock};
+use crate::error::CopyError;
 use crate::wire::Command;
-use crate::write_events::{DiskWatch, Unavailable, wait_for_lock};
+use crate::write_events::Unavailable;
 
 /// The mean time between two attempts at a gap, at least. Unused time adds up for `SAVED_UP`.
 const GAP_INTERVAL: Duration = Duration::from_millis(5);
@@ -31,13 +27,16 @@ const SAVED_UP: Duration = Duration::from_millis(100);
 const CORE_SHARE: u32 = 10;
 /// The longest pause after one attempt. A long one has sent a large file, which a cut would have had to send too.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// An attempt begins no further round after this many, or after this time.
-const MAX_ROUNDS: u32 = 8;
-const MAX_ATTEMPT: Duration = Duration::from_millis(50);
+/// The limits of one attempt.
+const ATTEMPT: Budget = Budget { pace: Pace::Free, rounds: 8, time: Duration::from_millis(50) };
+/// The receiver hears of a tail that has failed before this many cuts in a row.
+const MAX_LAPSES: u32 = 3;
+/// A group without a tail keeps its write events for this long after its last change.
+const TRACKING: Duration = Duration::from_secs(600);
 
 /// A lasting reason why a group has no tail.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+pub(super) enum Obstacle {
     #[error("its home's file system is not ext4 or XFS")]
     FileSystem,
     #[error("its home has no write events: {0}")]
@@ -46,138 +45,35 @@ enum Obstacle {
     Distrusted,
     #[error("its home watches no folder of it")]
     Unwatched,
-    #[error("{0:?} is mapped for writing")]
+    #[error("the large file {0:?} is mapped for writing")]
     Mapped(PathBuf),
     #[error("{0:?} is open for direct I/O, and Linux is older than 6.4")]
     Direct(PathBuf),
+    #[error("its programs write without a pause")]
+    Restless,
+    #[error("its copy is still catching up")]
+    NoCut,
+    #[error("its programs keep making hard links, holes or mappings, or its home's kernel keeps losing events")]
+    Interrupted,
 }
 
-/// A step that a test leaves out, to show that the exact model notices.
-#[cfg(test)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Omission {
-    SecondLook,
-    WriteEvents,
-    Mappings,
-}
-
-/// The state of a group that has write events for all its files.
+/// The state of the tail since the last cut.
 #[derive(Debug)]
 pub(super) struct Tail {
-    watch: DiskWatch,
     /// True from a cut until the first doubt.
     is_running: bool,
-    /// True if events may be missing since the last scan of the open files.
-    has_lost_events: bool,
     /// True if the last cut has had changes.
     is_busy: bool,
     /// True if the last attempt has found no gap.
     is_behind: bool,
-    /// The files on this host that have write events, and no hints for them yet.
-    written: BTreeSet<Inode>,
-    /// The files on this host that can change without an event, by the last scan and the events since.
-    unseen: BTreeSet<Inode>,
-    /// `unseen` before the last scan, unless that was in a freeze. A scan can miss a process that forks and exits.
-    earlier_unseen: BTreeSet<Inode>,
-    /// The part of `unseen` that can change without a new stamp too.
-    mapped: BTreeSet<Inode>,
+    /// True if a file can change without waking the sender.
+    has_unseen: bool,
+    /// The number of cuts in a row before which the tail had stopped, or at which the writers did not pause.
+    lapses: u32,
     /// The sender's backlog at the last gap or cut.
     backlog: u64,
     /// The time by which the attempts so far are within their limits.
     paid_until: Instant,
-}
-
-impl Tail {
-    fn new(watch: DiskWatch) -> Self {
-        Self {
-            watch,
-            is_running: false,
-            has_lost_events: true,
-            is_busy: false,
-            is_behind: false,
-            written: BTreeSet::new(),
-            unseen: BTreeSet::new(),
-            earlier_unseen: BTreeSet::new(),
-            mapped: BTreeSet::new(),
-            backlog: 0,
-            paid_until: Instant::now(),
-        }
-    }
-
-    pub(super) fn collect_events(&mut self) {
-        let activity = self.watch.take();
-        self.has_lost_events |= activity.is_incomplete;
-        self.written.extend(activity.written.into_iter().map(inode_of));
-        self.mapped.extend(activity.unseen.iter().copied().map(inode_of));
-        self.unseen.extend(activity.unseen.into_iter().map(inode_of));
-    }
-
-    /// Starts again from a scan of the open files. [`Self::collect_events`] must come right before that scan.
-    pub(super) fn on_scan(&mut self, open_files: &OpenFiles, is_frozen: bool, sources: &mut [Source]) {
-        let least_unseen = if self.watch.sees_direct_writes() { Access::Mapped } else { Access::Direct };
-        self.earlier_unseen = std::mem::replace(&mut self.unseen, open_files.list_from(least_unseen));
-        if std::mem::take(&mut self.has_lost_events) {
-            // A lost event may belong to a write that is still in progress, or to an `mprotect`.
-            self.written.extend(open_files.access.keys());
-            self.mapped.extend(&open_files.mapped_read_only);
-        }
-
-        // The cut has no other hint of a write through a mapping that is read-only by now.
-        let mapped = std::mem::replace(&mut self.mapped, open_files.list_from(Access::Mapped));
-        for source in sources.iter_mut() {
-            for (path, _) in source.index.find(&mapped) {
-                source.add_hint(path, Hint::Written);
-            }
-        }
-
-        // Fanotify misses a write through a name outside the roots.
-        let written = std::mem::take(&mut self.written);
-        for source in sources {
-            for (path, inode) in source.index.find(&written) {
-                source.add_hint(path, Hint::Touched);
-                self.written.insert(inode);
-            }
-        }
-        if is_frozen {
-            self.earlier_unseen.clear();
-            self.written.clear();
-        }
-    }
-}
-
-impl Source {
-    /// True for SQLite's index of its log, which SQLite rebuilds when it opens the database.
-    fn is_sqlite_index(&self, path: &Path) -> bool {
-        let database = path.to_str().and_then(|path| path.strip_suffix("-shm"));
-        database.is_some_and(|database| self.index.get(format!("{database}-wal").as_ref()).is_some())
-    }
-
-    /// Finds one of these files whose content matters.
-    fn find_unseen(&mut self, unseen: &BTreeSet<Inode>) -> Option<(PathBuf, Inode)> {
-        let (path, inode) = self.index.find(unseen).into_iter().find(|(path, _)| !self.is_sqlite_index(path))?;
-        Some((self.path.join(path).components().collect(), inode))
-    }
-
-    /// Waits for the calls that were changing the visited entries. Each sends an event before it releases its lock.
-    fn wait_for_visited(&mut self, root: &Entry) -> Result<(), CopyError> {
-        let visited = std::mem::take(&mut self.visited);
-        let paths: BTreeSet<&Path> = visited.iter().flat_map(|path| path.ancestors()).collect();
-        // A folder comes after its entries, because a rename in it can mislead the search for them.
-        for path in paths.into_iter().rev() {
-            if let Some(entry) = root.find(path, &self.path)? {
-                wait_for_lock(&entry).at(&self.path.join(path))?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The processor time of this thread.
-fn read_thread_time() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the pointer outlives the call.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 impl Sender {
@@ -196,11 +92,15 @@ impl Sender {
     /// # Errors
     /// A file cannot be read, or the receiver fails.
     pub fn send_tail(&mut self, until: Instant) -> Result<(), CopyError> {
+        if let Some(tail) = &mut self.tail {
+            tail.is_behind |= tail.has_unseen;
+        }
         while self.wait_for_write(until).map_err(CopyError::Writers)? {
             let began = Instant::now();
-            let used = read_thread_time();
+            let before = read_clock(libc::CLOCK_THREAD_CPUTIME_ID);
             self.seek_gap().map_err(|error| self.give_up(error))?;
-            let price = ((read_thread_time() - used) * CORE_SHARE).clamp(GAP_INTERVAL, MAX_PAUSE);
+            let used = read_clock(libc::CLOCK_THREAD_CPUTIME_ID) - before;
+            let price = (used * CORE_SHARE).clamp(GAP_INTERVAL, MAX_PAUSE);
             if let Some(tail) = &mut self.tail {
                 tail.paid_until = tail.paid_until.max(began) + price;
             }
@@ -241,12 +141,17 @@ impl Sender {
 
     /// Sends what has changed. Returns true if the receiver's journal then ends with a gap or a cut.
     pub(crate) fn seek_gap(&mut self) -> Result<bool, CopyError> {
-        let is_gap = self.run_tail_rounds()?;
+        let search = if self.has_tail() { self.search_gap(&ATTEMPT, [].into())? } else { Search::Blind };
+        // A change that a check has found, and that no event explains, may be a missed write.
+        let is_suspect = search == Search::Found && self.sources.iter().any(|source| !source.suspects.is_empty());
+        let must_stop = search == Search::Blind || is_suspect || self.sources.iter().any(Source::has_unsent_links);
+        let is_gap = search == Search::Found && !must_stop;
         if is_gap {
-            let (mut round, sources) = self.begin_round(None);
+            let (mut round, sources) = self.begin_round(Pace::Free);
             sources.iter_mut().try_for_each(|source| source.send_folders(&mut round))?;
         }
         if let Some(tail) = &mut self.tail {
+            tail.is_running = !must_stop;
             tail.is_behind = !is_gap;
             if is_gap && std::mem::replace(&mut tail.backlog, self.backlog) != self.backlog {
                 self.channel.send_now(&Command::Gap)?;
@@ -256,91 +161,25 @@ impl Sender {
         Ok(is_gap)
     }
 
-    /// Returns true if the last round has left nothing to send.
-    fn run_tail_rounds(&mut self) -> Result<bool, CopyError> {
-        let began = Instant::now();
-        for count in 0.. {
-            let roots: Vec<Entry> = self.sources.iter().map(Source::open).collect::<Result<_, _>>()?;
-            for (source, root) in self.sources.iter_mut().zip(&roots) {
-                source.wait_for_visited(root)?;
-            }
-            if !self.collect_tail_hints(&roots) {
-                break;
-            }
-            if !self.sources.iter().any(Source::has_work) {
-                // A change that a check has found, and that no event explains, may be a missed write.
-                if let Some(tail) = &mut self.tail {
-                    tail.is_running = self.sources.iter().all(|source| source.suspects.is_empty());
-                }
-                return Ok(self.has_tail());
-            }
-            if count == MAX_ROUNDS || (count > 0 && began.elapsed() > MAX_ATTEMPT) {
-                break;
-            }
-
-            // On a busy machine, a test's writer would rarely run beside a round.
-            #[cfg(test)]
-            std::thread::yield_now();
-            let (round, sources) = self.begin_round(None);
-            let mut round = Round { is_tail: true, ..round };
-            for (source, root) in sources.iter_mut().zip(&roots) {
-                // The event with a folder's new name may come a round after that with its old one.
-                if source.hints.is_empty() {
-                    source.remove_vanished(&mut round, root)?;
-                }
-                source.follow_hints(&mut round, root)?;
-            }
-            #[cfg(test)]
-            if self.omission == Some(Omission::SecondLook)
-                && !self.sources.iter().any(|source| source.has_work() || source.has_unsent_links())
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Turns all events into hints. Stops the tail and returns false if no gap is possible before the next cut.
-    fn collect_tail_hints(&mut self, roots: &[Entry]) -> bool {
-        let Some(tail) = &mut self.tail else { return false };
-        let mut events = self.watcher.as_mut().and_then(|watcher| watcher.drain(roots).ok());
-        tail.collect_events();
-        #[cfg(test)]
-        match self.omission {
-            Some(Omission::WriteEvents) => tail.written.clear(),
-            Some(Omission::Mappings) => tail.unseen.clear(),
-            Some(Omission::SecondLook) | None => {}
-        }
-        tail.is_running &= !tail.has_lost_events && events.as_ref().is_some_and(|events| !events.has_overflowed);
-        if let Some(events) = &mut events {
-            // An event can come before the new stamp, so `Hint::Touched` would skip the file.
-            events.files.extend(std::mem::take(&mut tail.written).into_iter().map(|inode| (inode, Hint::Written)));
-        }
-        distribute(events, &mut self.sources);
-
-        for source in &mut self.sources {
-            // No event tells that an editor has replaced a root that is a file.
-            let stamp = source.index.get(Path::new("")).map(|copied| copied.stamp);
-            if source.id.is_none() && !source.open().is_ok_and(|root| Some(stamp_of(&root)) == stamp) {
-                source.add_hint(PathBuf::new(), Hint::Touched);
-            }
-            tail.is_running &= !source.has_unsent_links()
-                && source.find_unseen(&tail.unseen).is_none()
-                && source.find_unseen(&tail.earlier_unseen).is_none();
-        }
-        tail.is_running
-    }
-
     /// Makes a cut, and starts a tail from it if that is wanted and possible. The receiver learns why it is not.
-    pub(super) fn cut_with_tail(&mut self) -> Result<super::CutOutcome, CopyError> {
-        let prepared = self.prepare_tail();
-        let outcome = self.try_cut()?;
-        let obstacle = prepared.err().or_else(|| self.find_obstacle()).map(|obstacle| obstacle.to_string());
-        if let Some(tail) = &mut self.tail {
-            tail.is_running = obstacle.is_none() && outcome.moment.is_some();
-            tail.is_busy = !outcome.is_empty;
-            tail.backlog = 0;
+    pub(super) fn cut_with_tail(&mut self) -> Result<CutOutcome, CopyError> {
+        let wants_tail = self.wants_tail && self.sources.iter().all(|source| source.abilities.takes_tails);
+        if !wants_tail && self.changed_at.elapsed() > TRACKING {
+            self.tracker = None;
         }
+        let tracking = if wants_tail || self.tracker.is_some() { self.track_writes() } else { Ok(()) };
+        let outcome = self.try_cut()?;
+        if !outcome.is_empty {
+            self.changed_at = Instant::now();
+        }
+
+        let earlier = self.tail.take();
+        let obstacle = match tracking {
+            _ if !wants_tail => None,
+            Ok(()) => self.start_tail(earlier.as_ref(), &outcome)?,
+            Err(obstacle) => Some(obstacle),
+        };
+        let obstacle = obstacle.map(|obstacle| obstacle.to_string());
         if obstacle != self.tail_obstacle {
             self.channel.send_now(&Command::TailObstacle(obstacle.clone()))?;
             self.tail_obstacle = obstacle;
@@ -348,33 +187,36 @@ impl Sender {
         Ok(outcome)
     }
 
-    /// Has write events for all roots from now on, if a tail is wanted.
-    fn prepare_tail(&mut self) -> Result<(), Obstacle> {
-        let earlier = self.tail.take();
-        if !self.wants_tail || !self.sources.iter().all(|source| source.abilities.takes_tails) {
-            return Ok(());
-        }
-        if self.follows_from.is_none() {
-            return Err(Obstacle::Distrusted);
-        }
-        let prepared = match earlier {
-            Some(tail) => tail.watch.prove().map(|()| tail),
-            None => DiskWatch::start(self.sources.iter().map(|source| source.path.as_path())).map(Tail::new),
-        };
-        self.tail = Some(prepared.map_err(|why| match why {
-            Unavailable::Unsupported => Obstacle::FileSystem,
-            other => Obstacle::NoWriteEvents(other),
-        })?);
-        Ok(())
-    }
-
-    fn find_obstacle(&mut self) -> Option<Obstacle> {
-        let tail = self.tail.as_ref()?;
+    /// Returns the reason why the group has no tail, or one that keeps failing.
+    fn start_tail(&mut self, earlier: Option<&Tail>, cut: &CutOutcome) -> Result<Option<Obstacle>, CopyError> {
         if self.watcher.iter().flat_map(Watcher::list_queues).next().is_none() {
-            return Some(Obstacle::Unwatched);
+            return Ok(Some(Obstacle::Unwatched));
         }
-        let (path, inode) = self.sources.iter_mut().find_map(|source| source.find_unseen(&tail.unseen))?;
-        let is_direct = self.open_files.access.get(&inode) == Some(&Access::Direct);
-        Some(if is_direct { Obstacle::Direct(path) } else { Obstacle::Mapped(path) })
+        let unseen = self.sort_unseen(&self.tracker.iter().flat_map(|it| &it.unseen).copied().collect())?;
+        if let Some(file) = unseen.large.last() {
+            let path = file.label(&self.sources);
+            let is_direct = self.open_files.access.get(&file.inode) == Some(&Access::Direct);
+            return Ok(Some(if is_direct { Obstacle::Direct(path) } else { Obstacle::Mapped(path) }));
+        }
+        // The receiver takes no gap before the first cut of its stream.
+        if earlier.is_none() && cut.moment.is_none() {
+            return Ok(Some(Obstacle::NoCut));
+        }
+
+        let is_restless = cut.moment.is_none() || !(cut.throttled_for + cut.frozen_for).is_zero();
+        let lapses = match earlier {
+            Some(tail) if is_restless || !tail.is_running => tail.lapses.saturating_add(1),
+            _ => 0,
+        };
+        self.tail = Some(Tail {
+            is_running: self.tracker.as_ref().is_some_and(Tracker::is_sure),
+            is_busy: !cut.is_empty,
+            is_behind: self.backlog > 0 || self.sources.iter().any(Source::has_work),
+            has_unseen: !unseen.small.is_empty(),
+            lapses,
+            backlog: 0,
+            paid_until: earlier.map_or_else(Instant::now, |tail| tail.paid_until),
+        });
+        Ok((lapses >= MAX_LAPSES).then_some(if is_restless { Obstacle::Restless } else { Obstacle::Interrupted }))
     }
 }

@@ -50,6 +50,8 @@ pub(super) struct Events {
     pub(super) named: Vec<(usize, PathBuf, Hint)>,
     /// The files that have changed. An event has only one of their names, and that one may be gone.
     pub(super) files: BTreeMap<Inode, Hint>,
+    /// The part of `named` that a writer has closed.
+    pub(super) closed: Vec<(usize, PathBuf)>,
     pub(super) has_overflowed: bool,
 }
 
@@ -210,6 +212,9 @@ impl Watcher {
                 let name = name.split(|byte| *byte == 0).next()?;
                 if mask & REPLACED != 0 || matches!(name, b"" | b".") {
                     events.named.push((*root, folder.clone(), Hint::Touched));
+                }
+                if mask & libc::FAN_CLOSE_WRITE != 0 {
+                    events.closed.push((*root, folder.join(OsStr::from_bytes(name))));
                 }
                 if !matches!(name, b"" | b".") {
                     let hint = if mask & REPLACED == 0 { change } else { Hint::Replaced };

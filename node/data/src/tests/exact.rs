@@ -1,9 +1,12 @@
 //! Compares each cut with an exact model of the folder, while a process in a control group writes to it in all ways.
 
 pub(super) mod gaps;
+mod unfrozen;
 mod writer;
 
+use std::os::fd::AsFd as _;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -20,8 +23,22 @@ struct Process {
     child: Child,
     group: ControlGroup,
     rng: ChaCha8Rng,
+    /// One of these limits each grant of steps.
+    most_steps: [usize; 3],
     is_consistent: bool,
     is_frozen: bool,
+    /// True if only a throttle makes it pause.
+    is_restless: bool,
+    /// True if the sender is told of another writer, which is never frozen.
+    has_bystander: bool,
+    throttling: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+/// The folders of a control group with a freezer and a quota.
+fn list_groups(name: &str) -> Vec<PathBuf> {
+    let top = Path::new("/sys/fs/cgroup");
+    let first_version = ["freezer", "cpu"].map(|controller| top.join(controller).join(name));
+    if top.join("freezer").is_dir() { first_version.into() } else { vec![top.join(name)] }
 }
 
 impl Process {
@@ -31,16 +48,44 @@ impl Process {
         command.envs(has_tail.then_some((WRITER_TAIL, "1")));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
         let name = format!("dunlin-test-{}", child.id());
-        let mount = ["/sys/fs/cgroup/freezer", "/sys/fs/cgroup"].map(Path::new).into_iter().find(|it| it.is_dir());
-        let folder = mount.unwrap().join(&name);
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("cgroup.procs"), child.id().to_string()).unwrap();
+        for folder in list_groups(&name) {
+            fs::create_dir(&folder).unwrap();
+            fs::write(folder.join("cgroup.procs"), child.id().to_string()).unwrap();
+        }
         let group = ControlGroup::find(child.id(), &name).unwrap();
-        Self { child, group, rng: ChaCha8Rng::seed_from_u64(0), is_consistent, is_frozen: false }
+        Self {
+            child,
+            group,
+            rng: ChaCha8Rng::seed_from_u64(0),
+            most_steps: if is_consistent { [2, 10, 40] } else { [100; 3] },
+            is_consistent,
+            is_frozen: false,
+            is_restless: false,
+            has_bystander: false,
+            throttling: None,
+        }
+    }
+
+    /// Throttles the writer wherever it is, also with a lock, until the time is over or the sender releases it.
+    fn throttle(&mut self, limit: Duration) -> io::Result<()> {
+        self.group.throttle()?;
+        let (release, released) = mpsc::channel();
+        let group = self.group.clone();
+        let timer = thread::spawn(move || {
+            let _ends_either_way = released.recv_timeout(limit);
+            group.unthrottle().unwrap();
+        });
+        self.throttling = Some((release, timer));
+        Ok(())
+    }
+
+    /// A pipe on which each byte grants a step.
+    fn share_steps(&self) -> File {
+        self.child.stdin.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap().into()
     }
 
     fn grant_steps(&mut self) -> io::Result<()> {
-        let most = if self.is_consistent { [2, 10, 40][self.rng.random_range(0..3)] } else { 100 };
+        let most = self.most_steps[self.rng.random_range(0..3)];
         let steps = self.child.stdin.as_mut().unwrap();
         // A slow writer would never rest again.
         if rustix::io::ioctl_fionread(&*steps)? > most as u64 {
@@ -52,16 +97,26 @@ impl Process {
 
 impl Writers for Process {
     fn list(&mut self) -> io::Result<Vec<u32>> {
-        if !self.is_frozen {
+        // A cut without a freeze looks several times, and needs a pause that lasts for all of them.
+        if !self.is_frozen && (!self.is_consistent || self.is_restless || self.rng.random_ratio(1, 4)) {
             self.grant_steps()?;
         }
         Ok(self.group.processes())
     }
 
-    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+    fn list_running(&mut self) -> Vec<u32> {
+        let own = if self.is_frozen { Vec::new() } else { self.group.processes() };
+        own.into_iter().chain(self.has_bystander.then_some(NO_PROCESS)).collect()
+    }
+
+    fn hold(&mut self, hold: &Hold, limit: Duration) -> io::Result<Option<Instant>> {
         self.grant_steps()?;
         let began = Instant::now();
-        self.is_frozen = self.is_consistent;
+        match hold {
+            Hold::Nobody => return Ok((!self.is_restless).then_some(began)),
+            Hold::Throttle => return self.throttle(limit).map(|()| Some(began)),
+            Hold::Freeze(_) | Hold::FreezeAll => self.is_frozen = self.is_consistent,
+        }
         self.group.set_frozen(self.is_frozen)?;
         while self.is_frozen && !self.group.is_frozen()? {
             if began.elapsed() > FREEZE_LIMIT {
@@ -72,7 +127,11 @@ impl Writers for Process {
         Ok(Some(began))
     }
 
-    fn thaw(&mut self) -> bool {
+    fn release(&mut self) -> bool {
+        if let Some((release, timer)) = self.throttling.take() {
+            drop(release);
+            timer.join().unwrap();
+        }
         self.is_frozen = false;
         // These steps run while the sender reads its clones.
         self.group.set_frozen(false).and_then(|()| self.grant_steps()).is_ok()
@@ -81,10 +140,11 @@ impl Writers for Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.thaw();
+        self.release();
         let _has_ended = self.child.kill().and_then(|()| self.child.wait());
-        let (ControlGroup::V1(folder) | ControlGroup::V2(folder)) = &self.group;
-        let _is_removed = fs::remove_dir(folder);
+        for folder in list_groups(&format!("dunlin-test-{}", self.child.id())) {
+            let _is_removed = fs::remove_dir(folder);
+        }
     }
 }
 
@@ -120,6 +180,15 @@ fn prepare_folder(hosts: &Hosts) {
     fs::write(hosts.path("notes"), writer::digest_folder(&BTreeMap::new(), |_| 0).to_ne_bytes()).unwrap();
 }
 
+/// Empties the original and the copy.
+fn begin_anew(hosts: &mut Hosts) {
+    hosts.join();
+    hosts.is_protected = false;
+    hosts.group_copy.clear().unwrap();
+    fs::remove_dir_all(hosts.path("original")).unwrap();
+    prepare_folder(hosts);
+}
+
 fn count_notes(hosts: &Hosts) -> usize {
     fs::metadata(hosts.path("notes")).unwrap().len() as usize / 8
 }
@@ -134,7 +203,7 @@ fn judge(hosts: &Hosts, digest: u64, noted: usize) -> Verdict {
     }
 }
 
-/// A stream of cuts of the writer's folder.
+/// A stream of cuts of the writer's folder, each with a freeze.
 pub(super) struct Trial<'a> {
     sender: Sender,
     hosts: &'a Hosts,
@@ -152,6 +221,7 @@ impl<'a> Trial<'a> {
     pub(super) fn start(hosts: &'a mut Hosts, follows_from: Option<u64>, is_consistent: bool) -> Self {
         prepare_folder(hosts);
         let mut sender = hosts.connect_with(Process::start(hosts, is_consistent, false));
+        sender.always_freezes = true;
         sender.follows_from = follows_from;
         sender.clones_from = |_| 4 * BLOCK;
         Self { sender, hosts }
@@ -234,6 +304,15 @@ fn thousand_cuts_by_hashing_are_states_that_existed() {
 #[ignore = "takes a minute"]
 fn thousand_cuts_by_write_events_are_states_that_existed() {
     assert!(assert_right_cuts(Some(BLOCK), 1_000) > 100);
+}
+
+#[test]
+#[ignore = "takes minutes in an emulator"]
+fn cuts_without_a_freeze_are_states_that_existed() {
+    for proof in [Proof::Gap, Proof::Rest] {
+        unfrozen::assert_right_cuts_of(&mut Hosts::new(), proof, unfrozen::Setting::Plain, 100);
+        unfrozen::assert_right_cuts_of(&mut Hosts::new(), proof, unfrozen::Setting::Restless, 25);
+    }
 }
 
 #[test]

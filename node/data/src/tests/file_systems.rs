@@ -17,7 +17,7 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
-fn mount_new(folder: &Path, kind: &str) {
+pub(super) fn mount_new(folder: &Path, kind: &str) {
     mount_tmpfs(folder, c"");
     let image = folder.join("image");
     File::create(&image).unwrap().set_len(512 << 20).unwrap();
@@ -105,6 +105,7 @@ fn change_by_fallocate_on_ext4_stops_the_tail() {
         let file = write_blocks(&hosts.path("original/table"), 2);
         let mut sender = hosts.connect();
         sender.wants_tail = true;
+        sender.max_compared = 0;
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         for mode in [punch, FallocateFlags::ZERO_RANGE, FallocateFlags::INSERT_RANGE, FallocateFlags::COLLAPSE_RANGE] {
             // An empty cut would not end the doubt about the previous call.
@@ -242,11 +243,15 @@ impl Writers for SlowToFreeze {
         Ok(Vec::new())
     }
 
-    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+    fn list_running(&mut self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now() - FREEZE_LIMIT + Duration::from_millis(2)))
     }
 
-    fn thaw(&mut self) -> bool {
+    fn release(&mut self) -> bool {
         true
     }
 }
@@ -273,11 +278,15 @@ impl Writers for Unfreezable {
         Ok(vec![std::process::id()])
     }
 
-    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+    fn list_running(&mut self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now()))
     }
 
-    fn thaw(&mut self) -> bool {
+    fn release(&mut self) -> bool {
         false
     }
 }

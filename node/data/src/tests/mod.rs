@@ -7,6 +7,7 @@ mod deletions;
 mod disks;
 mod exact;
 mod file_systems;
+mod holds;
 mod limited_hosts;
 mod manifests;
 pub(crate) mod model;
@@ -33,6 +34,8 @@ use crate::*;
 
 /// Longer than a tick of the kernel's clock for file times.
 const SETTLING: Duration = Duration::from_millis(20);
+/// The id of a writer that has no threads and no files.
+const NO_PROCESS: u32 = u32::MAX;
 
 /// The description of each path below a root.
 pub(crate) type Tree = BTreeMap<PathBuf, String>;
@@ -84,7 +87,7 @@ impl Write for Meter {
     }
 }
 
-/// Processes that write only between cuts.
+/// Processes that write only between cuts, and so count as frozen.
 struct Idle(Vec<u32>);
 
 impl Writers for Idle {
@@ -92,11 +95,15 @@ impl Writers for Idle {
         Ok(self.0.clone())
     }
 
-    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+    fn list_running(&mut self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now()))
     }
 
-    fn thaw(&mut self) -> bool {
+    fn release(&mut self) -> bool {
         true
     }
 }
@@ -234,12 +241,13 @@ pub(crate) fn make_cut(sender: &mut Sender) -> CutOutcome {
 }
 
 fn try_cut(sender: &mut Sender) -> Result<CutOutcome, CopyError> {
-    loop {
+    for _ in 0..1_000 {
         let outcome = sender.cut()?;
         if outcome.moment.is_some() {
             return Ok(outcome);
         }
     }
+    panic!("each cut fails");
 }
 
 /// Everything that a copy must preserve, for each path.

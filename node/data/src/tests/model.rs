@@ -79,7 +79,11 @@ impl Writers for Load {
         Ok(Vec::new())
     }
 
-    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+    fn list_running(&mut self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         let mut state = self.state.lock().unwrap();
         *state = LoadState { is_frozen: true, frozen: describe(&self.root), freezes: state.freezes + 1 };
         // Each other freeze ends somewhere in its round.
@@ -87,7 +91,7 @@ impl Writers for Load {
         Ok(Some(Instant::now() + left - FREEZE_LIMIT))
     }
 
-    fn thaw(&mut self) -> bool {
+    fn release(&mut self) -> bool {
         self.state.lock().unwrap().is_frozen = false;
         true
     }

@@ -10,6 +10,8 @@ fn with_tail(name: &str, test: impl Fn(&mut Hosts, Sender) -> Option<()>) {
         write_blocks(&hosts.path("original/table"), 4);
         let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
         sender.wants_tail = true;
+        // Each mapped file counts as large.
+        sender.max_compared = 0;
         make_cut(&mut sender);
         test(&mut hosts, sender).is_some()
     };
@@ -63,6 +65,42 @@ fn new_mapped_file_stops_the_tail_until_it_is_unmapped() {
         sender.sync().unwrap();
         assert_eq!(hosts.group_copy.tail_obstacle(), None);
         Some(())
+    });
+}
+
+#[test]
+fn tail_goes_on_beside_a_small_mapped_file_and_has_its_writes() {
+    with_tail("tail_goes_on_beside_a_small_mapped_file_and_has_its_writes", |hosts, mut sender| {
+        sender.max_compared = 4 * BLOCK;
+        let mut mapped = MappedFile::new(&write_blocks(&hosts.path("original/tc.log"), 3));
+        make_cut(&mut sender);
+        for text in ["makes the page dirty", "leaves the stamp alone"] {
+            mapped.write(0, text.as_bytes());
+            fs::write(hosts.path("original/row"), text).unwrap();
+            make_gap(&mut sender)?;
+        }
+
+        drop(sender);
+        hosts.restart();
+        hosts.assert_same();
+        Some(())
+    });
+}
+
+#[test]
+fn receiver_hears_of_a_tail_that_keeps_stopping() {
+    with_tail("receiver_hears_of_a_tail_that_keeps_stopping", |hosts, mut sender| {
+        for number in 0..3 {
+            fs::hard_link(hosts.path("original/table"), hosts.path(&format!("original/{number}"))).unwrap();
+            assert_eq!(make_gap(&mut sender), None);
+            make_cut(&mut sender);
+        }
+        sender.sync().unwrap();
+        hosts.group_copy.tail_obstacle().filter(|text| text.contains("hard links"))?;
+
+        make_cut(&mut sender);
+        sender.sync().unwrap();
+        hosts.group_copy.tail_obstacle().is_none().then_some(())
     });
 }
 

@@ -34,7 +34,7 @@ pub(crate) use self::disks::DiskWatch;
 use self::handle::Follower;
 pub(crate) use self::handle::wait_for_lock;
 use self::proof::Probe;
-use self::tracepoints::Kind;
+use self::tracepoints::{Kind, Layout};
 use self::tracer::Tracer;
 use crate::tree::Entry;
 
@@ -89,6 +89,11 @@ fn find_kind(entry: &Entry) -> Result<Kind, Unavailable> {
         return Err(Unavailable::Unsupported);
     }
     Kind::from_magic(magic).ok_or(Unavailable::Unsupported)
+}
+
+/// False if the kernel cannot report the writes to an entry's file system, or the agent may not ask it.
+pub(crate) fn has_tracepoints(entry: &Entry) -> bool {
+    find_kind(entry).and_then(|kind| Layout::read_all(&[kind], tracepoints::DIRECT)).is_ok()
 }
 
 /// Follows the writes to one regular file until it is dropped. It does not keep the file open.

@@ -154,7 +154,7 @@ impl Layout {
     pub(super) fn read_all(kinds: &[Kind], direct: &[Tracepoint]) -> Result<Vec<Self>, Unavailable> {
         let tracefs = mount_detached().map_err(cannot("open tracefs"))?;
         let direct = direct.iter().find_map(|tracepoint| Self::read(&tracefs, tracepoint).ok().flatten());
-        let mut layouts = vec![direct.ok_or(Unavailable::Tracepoint("for direct writes"))?];
+        let mut layouts = vec![direct.ok_or(Unavailable::Tracepoint("for direct writes, which needs Linux 5.15"))?];
         for tracepoint in kinds.iter().flat_map(|kind| if *kind == Kind::Ext4 { EXT4 } else { XFS }) {
             match Self::read(&tracefs, tracepoint)? {
                 Some(layout) => layouts.push(layout),

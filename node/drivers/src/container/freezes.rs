@@ -1,4 +1,4 @@
-//! Finds the containers that write to data, and has the [freezer](crate::keeper::freezer) pause them for a cut.
+//! Finds the containers that write to data, and has the [freezer](crate::keeper::freezer) hold them for a cut.
 //!
 //! `docker pause` would mark them unhealthy, so the engine knows nothing of a freeze. Its runtime refuses to start a
 //! command in a frozen container, so freezes and the starts of commands take turns.
@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::contract::StartSpec;
 use dunlin_core::view::mounts::is_within;
-use dunlin_data::{ControlGroup, FREEZE_LIMIT, Writers};
+use dunlin_data::{ControlGroup, FREEZE_LIMIT, Hold, Writers};
 use dunlin_gossip::model::{AllocId, VolumeName};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
@@ -41,6 +41,31 @@ const ANSWER_TIMEOUT: Duration = FREEZE_LIMIT.saturating_mul(3);
 const CATCH_UP: Duration = Duration::from_secs(5);
 /// How many starts are remembered. A long pause fails if it overlaps more.
 const RECENT_STARTS: usize = 1_024;
+/// A younger container is not throttled, because Java and Go size their pools by the quota that they see at their
+/// start. The figure is a guess, and stays below the patience of a cut.
+const STARTUP: Duration = Duration::from_secs(10);
+
+/// A container that is running or paused.
+struct Container {
+    group: ControlGroup,
+    started_at: SystemTime,
+}
+
+impl Container {
+    fn is_frozen(&self) -> bool {
+        self.group.is_frozen().unwrap_or(false)
+    }
+
+    fn may_throttle(&self) -> bool {
+        !self.started_at.elapsed().is_ok_and(|age| age < STARTUP) && self.group.can_throttle()
+    }
+
+    /// Ends the hold of a freezer that has died.
+    fn release(&self) -> io::Result<()> {
+        let unthrottled = self.group.unthrottle();
+        if self.group.is_freeze_requested()? { thaw_unless_held(&self.group).and(unthrottled) } else { unthrottled }
+    }
+}
 
 /// The socket to the freezer, once that runs.
 type Freezer = Option<UnixStream>;
@@ -167,11 +192,11 @@ impl Engine {
         })
     }
 
-    /// The control groups of those of this node's containers that are running or paused, and that `is_wanted`.
+    /// Those of this node's containers that are running or paused, and that `is_wanted`.
     async fn find_groups(
         &self,
         is_wanted: impl Fn(&ContainerSummary) -> bool,
-    ) -> io::Result<Vec<io::Result<ControlGroup>>> {
+    ) -> io::Result<Vec<io::Result<Container>>> {
         let docker = self.client().map_err(|_| io::Error::other("the container engine does not answer"))?;
         let failed = |error| io::Error::other(describe_error(&error));
         let listed = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(failed)?;
@@ -183,8 +208,12 @@ impl Engine {
                 Err(error) if status(&error) == Some(404) => Ok(None),
                 Err(error) => Err(failed(error)),
                 Ok(details) => {
-                    let pid = details.state.and_then(|state| u32::try_from(state.pid?).ok()).filter(|pid| *pid > 0);
-                    Ok(pid.map(|pid| ControlGroup::find(pid, id)))
+                    let state = details.state.unwrap_or_default();
+                    let pid = state.pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
+                    let started_at = state.started_at.and_then(|at| at.parse::<jiff::Timestamp>().ok());
+                    let started_at =
+                        SystemTime::UNIX_EPOCH + started_at.unwrap_or_default().as_duration().unsigned_abs();
+                    Ok(pid.map(|pid| ControlGroup::find(pid, id).map(|group| Container { group, started_at })))
                 }
             };
             // A container that has just exited has no group. The engine learns of that a moment later.
@@ -212,23 +241,24 @@ impl Drivers {
             runtime,
             program,
             names,
-            groups: Vec::new(),
+            containers: Vec::new(),
+            frozen: None,
             listed: None,
             limit: FREEZE_LIMIT,
             turn: None,
         })
     }
 
-    /// Thaws the containers that were frozen when an earlier agent and its freezer were both killed.
+    /// Releases the containers that were held when an earlier agent and its freezer were both killed.
     ///
     /// # Errors
     /// The engine does not answer.
     pub async fn thaw_containers(&self) -> io::Result<()> {
         let engine = &self.shared.engine;
-        let groups =
+        let containers =
             engine.find_groups(|container| container.state == Some(ContainerSummaryStateEnum::RUNNING)).await?;
         let _turn = engine.freezes.turn.write().await;
-        groups.iter().flatten().filter(|it| it.is_frozen().unwrap_or(false)).try_for_each(thaw_unless_held)
+        containers.iter().flatten().try_for_each(Container::release)
     }
 }
 
@@ -238,11 +268,13 @@ struct Containers {
     /// The program that has the `keep` subcommand.
     program: PathBuf,
     names: BTreeSet<VolumeName>,
-    groups: Vec<ControlGroup>,
-    /// When the groups were listed, and how many starts had ended before.
+    containers: Vec<Container>,
+    /// During a hold, the groups that it keeps frozen.
+    frozen: Option<Vec<ControlGroup>>,
+    /// When the containers were listed, and how many starts had ended before.
     listed: Option<(Instant, u64)>,
     limit: Duration,
-    /// Set during a freeze.
+    /// Set during a hold that needs the freezer.
     turn: Option<OwnedRwLockWriteGuard<Freezer>>,
 }
 
@@ -262,7 +294,7 @@ impl Containers {
         if !self.listed.is_some_and(|(at, before)| before == ended && at.elapsed() < LIST_PAUSE) {
             let is_writer = |container: &ContainerSummary| self.names.iter().any(|name| can_write(container, name));
             match self.runtime.block_on(self.engine.find_groups(is_writer)).and_then(|all| all.into_iter().collect()) {
-                Ok(groups) => self.groups = groups,
+                Ok(containers) => self.containers = containers,
                 // Containers outlive their engine, and none starts without it.
                 Err(_) if self.listed.is_some_and(|(_, before)| before == ended) => {}
                 Err(error) => return Err(error),
@@ -272,14 +304,14 @@ impl Containers {
         Ok(())
     }
 
-    /// Sends a request to the freezer, and returns its answer. If the freezer has failed, thaws the groups.
+    /// Sends a request to the freezer, and returns its answer. If the freezer has failed, releases the containers.
     fn ask(&mut self, request: &[u8]) -> bool {
         let Some(freezer) = self.turn.as_deref_mut() else { return false };
         let mut answer = [0];
         if freezer.as_mut().is_none_or(|it| it.write_all(request).and_then(|()| it.read_exact(&mut answer)).is_err()) {
             *freezer = None;
-            for group in &self.groups {
-                let _is_gone = thaw_unless_held(group);
+            for container in &self.containers {
+                let _is_gone = container.release();
             }
         }
         answer == [1]
@@ -288,17 +320,48 @@ impl Containers {
 
 impl Writers for Containers {
     fn list(&mut self) -> io::Result<Vec<u32>> {
-        if self.turn.is_none() {
+        if self.frozen.is_none() {
             self.refresh()?;
         }
-        Ok(self.groups.iter().flat_map(ControlGroup::processes).collect())
+        Ok(self.containers.iter().flat_map(|container| container.group.processes()).collect())
     }
 
-    fn freeze(&mut self) -> io::Result<Option<Instant>> {
+    fn list_running(&mut self) -> Vec<u32> {
+        let is_frozen =
+            |it: &Container| self.frozen.as_ref().map_or_else(|| it.is_frozen(), |all| all.contains(&it.group));
+        self.containers.iter().filter(|it| !is_frozen(it)).flat_map(|it| it.group.processes()).collect()
+    }
+
+    fn hold(&mut self, hold: &Hold, limit: Duration) -> io::Result<Option<Instant>> {
         while self.engine.freezes.is_starting(&self.names) {
             std::thread::sleep(START_POLL);
         }
         self.refresh()?;
+        self.limit = limit;
+
+        // The freezer tells whether paused containers have stayed so.
+        let are_paused = self.containers.iter().all(Container::is_frozen);
+        let mut frozen = Vec::new();
+        let mut throttled = Vec::new();
+        for container in &self.containers {
+            let must_freeze = match hold {
+                Hold::Nobody | Hold::Throttle => false,
+                Hold::Freeze(pids) => container.group.processes().iter().any(|pid| pids.contains(pid)),
+                Hold::FreezeAll => true,
+            };
+            if must_freeze || are_paused {
+                frozen.push(container.group.clone());
+            } else if *hold != Hold::Nobody && container.may_throttle() {
+                throttled.push(&container.group);
+            }
+        }
+        let request = serde_json::to_string(&(&frozen, limit, &throttled))? + "\n";
+        let needs_freezer = !frozen.is_empty() || !throttled.is_empty();
+        self.frozen = Some(frozen);
+        if !needs_freezer {
+            return Ok((*hold != Hold::Throttle).then(Instant::now));
+        }
+
         let freezes = &self.engine.freezes;
         let lock = if self.limit > FREEZE_LIMIT { &freezes.long_turn } else { &freezes.turn };
         let mut turn = self.runtime.block_on(Arc::clone(lock).write_owned());
@@ -310,7 +373,6 @@ impl Writers for Containers {
             freezer.set_read_timeout(Some(self.limit + ANSWER_TIMEOUT))?;
         }
         self.turn = Some(turn);
-        let request = serde_json::to_string(&(&self.groups, self.limit))? + "\n";
         let began = Instant::now();
         if self.limit > FREEZE_LIMIT {
             *self.engine.freezes.long_pause_end() = Some(began + self.limit);
@@ -318,12 +380,9 @@ impl Writers for Containers {
         Ok(self.ask(request.as_bytes()).then_some(began))
     }
 
-    fn set_limit(&mut self, limit: Duration) {
-        self.limit = limit;
-    }
-
-    fn thaw(&mut self) -> bool {
-        let has_held = self.ask(&[0]);
+    fn release(&mut self) -> bool {
+        self.frozen = None;
+        let has_held = self.turn.is_none() || self.ask(&[0]);
         if self.limit > FREEZE_LIMIT {
             *self.engine.freezes.long_pause_end() = Some(Instant::now());
         }
@@ -333,7 +392,7 @@ impl Writers for Containers {
             return false;
         }
 
-        // A container that has started since the list was made was not frozen. A short freeze is cheap to repeat.
+        // A container that has started since the list was made was not held. A short hold is cheap to repeat.
         let Some(started) = self.listed.and_then(|(_, before)| freezes.list_starts_since(before)) else { return false };
         started.is_empty()
             || self.limit > FREEZE_LIMIT && self.runtime.block_on(self.engine.are_unrelated(&started, &self.names))

@@ -55,6 +55,8 @@ impl Freeze {
         }
         let freeze = Self { group, lock: Some(lock) };
         freeze.group.set_frozen(true)?;
+        // A process needs processor time to enter the freezer.
+        let _freezes_later = freeze.group.restore_limit();
         Ok(freeze)
     }
 

@@ -1,11 +1,12 @@
-//! The process that freezes containers for the agent's cuts. It thaws them by the clock, whatever becomes of the agent.
+//! The process that freezes or throttles containers for the agent's cuts. It releases them by the clock, whatever
+//! becomes of the agent.
 //!
 //! Its standard input is a socket to the agent:
 //!
-//! 1. The agent sends control groups and the limit of their freeze, as a line of JSON.
-//! 2. It answers 1 once they are frozen, and 0 if that takes too long.
+//! 1. The agent sends the control groups to freeze, the time limit, and the groups to throttle, as a line of JSON.
+//! 2. It answers 1 once the first are frozen, and 0 if that takes too long.
 //! 3. The agent sends any byte.
-//! 4. It answers 1 if they have been frozen until then. They are thawed by now.
+//! 4. It answers 1 if they have been frozen until then. All are released by now.
 //!
 //! It exits when the socket closes.
 
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_data::{ControlGroup, FREEZE_LIMIT};
 use nix::unistd::setsid;
+use serde::Deserialize;
 
 use super::freeze::{Freeze, POLL};
 use super::run::{block_signals, close_inherited_fds};
@@ -34,6 +36,34 @@ impl Frozen {
     }
 }
 
+/// Control groups that get their own limits back when this is dropped.
+struct Throttled(Vec<ControlGroup>);
+
+impl Throttled {
+    /// A group that cannot be throttled runs on, because a cut has to prove that it was not disturbed anyway.
+    fn begin(groups: Vec<ControlGroup>) -> Self {
+        for group in &groups {
+            // A guard kills a container that is too slow to enter its pause.
+            if group.throttle().and_then(|()| group.is_freeze_requested()).unwrap_or(true) {
+                let _is_gone = group.restore_limit();
+            }
+        }
+        Self(groups)
+    }
+}
+
+impl Drop for Throttled {
+    fn drop(&mut self) {
+        for group in &self.0 {
+            let _is_gone = group.unthrottle();
+        }
+    }
+}
+
+/// The groups to freeze, the time limit, and the groups to throttle. An agent of 0.4.0 sends only the first two.
+#[derive(PartialEq, Eq, Debug, Deserialize)]
+struct Request(Vec<ControlGroup>, Duration, #[serde(default)] Vec<ControlGroup>);
+
 pub(super) fn run() -> io::Result<()> {
     close_inherited_fds();
     // Fails only for a process group leader, which already has its own group.
@@ -44,16 +74,18 @@ pub(super) fn run() -> io::Result<()> {
 }
 
 /// An agent of 0.3.0 sends no limit. It starts this freezer if its program has been replaced.
-fn parse_request(line: &str) -> serde_json::Result<(Vec<ControlGroup>, Duration)> {
-    serde_json::from_str(line).or_else(|_| serde_json::from_str(line).map(|groups| (groups, FREEZE_LIMIT)))
+fn parse_request(line: &str) -> serde_json::Result<Request> {
+    serde_json::from_str(line)
+        .or_else(|_| serde_json::from_str(line).map(|groups| Request(groups, FREEZE_LIMIT, Vec::new())))
 }
 
 fn serve(mut agent: &UnixStream) -> io::Result<()> {
     let mut input = BufReader::new(agent);
     let mut line = String::new();
     while input.read_line(&mut line)? > 0 {
-        let (groups, limit) = parse_request(&std::mem::take(&mut line))?;
+        let Request(groups, limit, others) = parse_request(&std::mem::take(&mut line))?;
         let deadline = Instant::now() + limit;
+        let throttled = Throttled::begin(others);
         let frozen = Frozen(groups.into_iter().map(|group| Freeze::begin(group, deadline)).collect());
         let mut is_complete = frozen.is_complete();
         while !is_complete && Instant::now() < deadline {
@@ -64,7 +96,7 @@ fn serve(mut agent: &UnixStream) -> io::Result<()> {
         agent.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now()).max(POLL)))?;
         let is_in_time = input.read_exact(&mut [0]).is_ok();
         let has_held = is_complete && is_in_time && frozen.is_complete();
-        drop(frozen);
+        drop((frozen, throttled));
         agent.set_read_timeout(None)?;
         if !is_in_time {
             input.read_exact(&mut [0])?;
@@ -99,7 +131,31 @@ mod tests {
 
     #[test]
     fn request_of_an_older_agent_gets_the_usual_limit() {
-        assert_eq!(parse_request(r#"[{"V2":"/a"}]"#).unwrap(), (vec![ControlGroup::V2("/a".into())], FREEZE_LIMIT));
+        let usual = Request(vec![ControlGroup::V2("/a".into())], FREEZE_LIMIT, Vec::new());
+        assert_eq!(parse_request(r#"[{"V2":"/a"}]"#).unwrap(), usual);
+    }
+
+    #[test]
+    fn throttled_group_gets_its_own_limit_back_when_the_agent_dies_unless_its_user_has_set_another() {
+        for new_limit in [None, Some("70000 100000")] {
+            let folder = tempfile::tempdir().unwrap();
+            let limit = folder.path().join("cpu.max");
+            fs::write(&limit, "50000 100000\n").unwrap();
+            fs::write(folder.path().join("cgroup.freeze"), "0").unwrap();
+            let (mut agent, socket) = UnixStream::pair().unwrap();
+            let freezer = std::thread::spawn(move || serve(&socket));
+            let request = ([(); 0], Duration::from_hours(1), [ControlGroup::V2(folder.path().into())]);
+            writeln!(agent, "{}", serde_json::to_string(&request).unwrap()).unwrap();
+            agent.read_exact(&mut [0]).unwrap();
+            assert_eq!(fs::read_to_string(&limit).unwrap(), "1000 100000");
+
+            if let Some(new_limit) = new_limit {
+                fs::write(&limit, new_limit).unwrap();
+            }
+            drop(agent);
+            freezer.join().unwrap().unwrap_err();
+            assert_eq!(fs::read_to_string(&limit).unwrap(), new_limit.unwrap_or("50000 100000"));
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use dunlin_core::contract::{CopyCommand, CopyReport, FeedOutcome, Input, MoveFai
 use dunlin_core::data::copies::verdict::list_lineages;
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_core::data::updates::CUT_PATIENCE;
-use dunlin_data::{CopyError, CutOutcome, FREEZE_LIMIT, Progress, Sender};
+use dunlin_data::{CopyError, CutOutcome, FREEZE_LIMIT, PATIENCE, Progress, Sender};
 use dunlin_drivers::{OfferError, release_free_heap};
 use dunlin_gossip::model::{Concern, GroupId, UpdateId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -31,13 +31,15 @@ const IDLE_POLL: Duration = Duration::from_millis(500);
 /// The containers are frozen for one part in this many of the time, at most. Unused time adds up for `SAVED_UP`.
 pub(super) const FREEZE_SHARE: u32 = 100;
 const SAVED_UP: Duration = Duration::from_secs(100);
+/// The containers are throttled for one part in this many of the time, at most.
+const THROTTLE_SHARE: u32 = 20;
 /// Cuts that find nothing take one part in this many of the time, at most. They hash the files that are mapped.
 const IDLE_SHARE: u32 = 50;
 /// The pause after reading clones is this many times as long as the reading, because they come from the disk.
 const CLONE_PAUSE: u32 = 2;
 /// The core hears of a cut this often, unless something has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
-/// The cuts that may fail in a row before the core hears of it.
+/// The cuts that may stall in a row before the core hears of it.
 const MAX_FAILED: u32 = 3;
 /// The pause after those. It doubles with each further failure, because each freezes the containers in vain.
 const BACK_OFF: Duration = Duration::from_secs(10);
@@ -317,7 +319,7 @@ struct Cutter {
     pauses: PausePolicy,
     /// The checks that wait for their result.
     waiting: Vec<CheckReply>,
-    /// The time by which the freezes so far are within their share.
+    /// The time by which the holds so far are within their share.
     paid_until: Instant,
     failed: u32,
     /// When the core last heard of a cut, and what it heard of the history then.
@@ -369,7 +371,8 @@ impl Cutter {
         let began = Instant::now();
         let cut = self.sender.cut()?;
         tracing::trace!(?cut, took = ?began.elapsed(), "a cut of data");
-        self.paid_until = self.paid_until.max(began) + cut.frozen_for * FREEZE_SHARE;
+        self.paid_until =
+            self.paid_until.max(began) + cut.frozen_for * FREEZE_SHARE + cut.throttled_for * THROTTLE_SHARE;
         let mut earliest = (began + BUSY_INTERVAL).max(self.paid_until.checked_sub(SAVED_UP).unwrap_or(began));
         if cut.is_empty {
             earliest = earliest.max(began + (began.elapsed() * IDLE_SHARE).min(2 * IDLE_INTERVAL));
@@ -409,8 +412,12 @@ impl Cutter {
                     self.reported = None;
                 }
                 Ok(FeedRequest::CutSince(asked)) => {
-                    if !self.last_cut.includes(asked) && self.failed < MAX_FAILED {
+                    // Holds beyond their share delay the cuts after the update.
+                    let has_credit = self.paid_until <= Instant::now() + SAVED_UP + FREEZE_LIMIT * FREEZE_SHARE;
+                    if !self.last_cut.includes(asked) && self.failed < MAX_FAILED && has_credit {
                         self.sender.is_awaited = true;
+                        // An update would otherwise go on without its point.
+                        self.sender.patience = CUT_PATIENCE / 2;
                         return Ok(());
                     }
                 }
@@ -425,9 +432,9 @@ impl Cutter {
     }
 
     fn cut_in_long_pause(&mut self, limit: Duration) -> Result<(), CopyError> {
-        self.sender.set_freeze_limit(limit);
+        self.sender.freeze_limit = limit;
         let cut = self.sender.cut().inspect_err(|_| self.pauses.schedule.record_failure(limit, Instant::now()))?;
-        self.sender.set_freeze_limit(FREEZE_LIMIT);
+        self.sender.freeze_limit = FREEZE_LIMIT;
         tracing::info!(pause = ?cut.frozen_for, has_copy = cut.moment.is_some(), "has paused containers for a copy");
 
         self.pauses.record(&cut);
@@ -444,7 +451,7 @@ impl Cutter {
 
     fn report(&mut self, cut: CutOutcome) {
         let Some(moment) = cut.moment else {
-            self.failed += 1;
+            self.failed += u32::from(cut.has_stalled);
             self.pauses.slow_file = self.pauses.slow_file.take().or(cut.unfinished);
             if self.failed >= MAX_FAILED {
                 self.reported = None;
@@ -453,6 +460,7 @@ impl Cutter {
             return;
         };
         self.failed = 0;
+        self.sender.patience = PATIENCE;
         self.pauses.slow_file = None;
         self.pauses.schedule.record_quick_cut(moment);
         self.last_cut.record(moment);

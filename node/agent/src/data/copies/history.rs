@@ -55,6 +55,9 @@ pub(crate) struct HeldCopy {
     /// Why the home sends no such writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tail_obstacle: Option<String>,
+    /// The containers that the home has lately frozen for a cut, with the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) freeze_cause: Option<String>,
     pub(crate) points: Vec<Point>,
     /// The folder with the repository and its password.
     pub(crate) history: PathBuf,
@@ -102,6 +105,7 @@ fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
         is_idle: cut.as_ref().is_some_and(|cut| is_idle(cut.changed_at, cut.at, clock::wall())),
         takes_tails: true,
         tail_obstacle: copy.tail_obstacle(),
+        freeze_cause: copy.freeze_cause(),
         // The home learns of a history that cannot be read.
         points: copy.points().unwrap_or_default(),
         history: copy.history_folder(),

@@ -199,7 +199,7 @@ impl Attempt {
         let copy = link.run(move |channel| {
             let mut sender = Sender::start(&originals, channel, writers, Arc::clone(&progress))?;
             sender.keep_manifest(manifest);
-            // Write events prove themselves only in a freeze.
+            // Write events prove themselves only in a cut.
             if !(makes_cuts && trusts_write_events) {
                 sender.distrust_write_events();
             }
@@ -276,8 +276,9 @@ impl Passes {
     fn make_pass(&mut self) -> Result<(), CopyError> {
         if !self.makes_cuts {
             self.sender.send_changes()?;
-        } else if self.sender.cut()?.moment.is_none() {
-            // The first freeze with a large busy file only proves its write events.
+        } else {
+            // The first cut with a large busy file starts its write events, and the second has to read it again.
+            self.sender.cut()?;
             self.sender.cut()?;
         }
         self.sender.sync()

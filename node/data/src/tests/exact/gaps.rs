@@ -1,13 +1,10 @@
 //! Compares each gap of a tail with the exact model.
 
-use std::os::fd::AsFd as _;
-use std::sync::mpsc;
-
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::*;
 use crate::copy::tests::Shadow;
-use crate::send::tail::Omission;
+use crate::send::Omission;
 
 /// A stream ends after this many gaps, and the real copy must then have the last one.
 const GAPS_PER_STREAM: u32 = 500;
@@ -39,18 +36,17 @@ fn start_tapped(hosts: &mut Hosts, writers: impl Writers + 'static) -> (Sender, 
 
 /// Starts from empty folders, and returns the first verdict that is not right, with the number of gaps before it.
 fn run_stream(hosts: &mut Hosts, count: u32, omission: Option<Omission>) -> Result<(), (Verdict, u32)> {
-    hosts.join();
-    hosts.is_protected = false;
-    hosts.group_copy.clear().unwrap();
-    fs::remove_dir_all(hosts.path("original")).unwrap();
-    prepare_folder(hosts);
+    begin_anew(hosts);
     let mut shadow = Shadow::new(&hosts.path("standby/shadow"));
     let process = Process::start(hosts, true, true);
     let mut rng = ChaCha8Rng::seed_from_u64(process.child.id().into());
-    let mut steps = File::from(process.child.stdin.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap());
+    let mut steps = process.share_steps();
 
     let (mut sender, sent) = start_tapped(hosts, process);
     sender.omission = omission;
+    if omission.is_none() && rng.random_ratio(1, 4) {
+        sender.max_compared = 0;
+    }
     sender.follows_from = Some(rng.random_range(1..16) * BLOCK);
 
     let mut gaps = 0;

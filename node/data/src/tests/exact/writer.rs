@@ -18,7 +18,7 @@ use crate::write_events::ways::{self, ALIGNMENT, MappedFile};
 
 /// Two of these exist at a time, at first the first two.
 pub(super) const FOLDERS: [&str; 3] = ["d", "e", "f"];
-/// Mappings and hard links stop a tail, as direct I/O does before Linux 6.4. So beside a tail, the writer uses them
+/// Mappings and hard links can stop a tail, as direct I/O can before Linux 6.4. So beside a tail, the writer uses them
 /// only in the first steps of each cycle.
 const CYCLE: usize = 400;
 const MAPPING_STEPS: usize = 40;

@@ -1,0 +1,340 @@
+//! Makes one cut, with the least restraint on the writers that yields a proof.
+//!
+//! A freeze interrupts system calls as a signal does, and many programs then lose data. So it comes last.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::check::Check;
+use super::gaps::{Budget, Search, Tracker};
+use super::open_files::Access;
+use super::rest::Rest;
+use super::round::Pace;
+use super::source::Source;
+use super::writers::{Hold, wait_for_calls};
+use super::{FREEZE_LIMIT, Sender};
+use crate::error::CopyError;
+use crate::wire::Command;
+
+/// The time without a cut after which all writers are frozen. A copy counts as behind after a minute.
+pub const PATIENCE: Duration = Duration::from_secs(20);
+/// The cuts that have to fail before that freeze. One cut with a large upload can outlast the patience.
+const MIN_TRIES: u32 = 3;
+/// After a round this short, another would not shorten the last one.
+const SHORT_ROUND: Duration = Duration::from_millis(5);
+/// The limits of a search for a gap. Each round can send a busy block again.
+const GAP_SEARCH: Duration = Duration::from_millis(100);
+const GAP_ROUNDS: u32 = 200;
+/// The changes that wait for a cut may have this many bytes more than twice the data.
+const MAX_BACKLOG: u64 = 2 << 30;
+/// The receiver hears of a freeze for this long.
+const FREEZE_NOTICE: Duration = Duration::from_hours(1);
+
+/// The evidence that a cut is a state which the data had.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Proof {
+    /// The kernel reports each write, and has reported none since the last round.
+    Gap,
+    /// The times of the files show that no write began during the last round.
+    Rest,
+    /// No writer has run during the last round.
+    Standstill,
+}
+
+/// The result of an attempt to make a cut.
+#[derive(Debug, Default)]
+pub struct CutOutcome {
+    /// The moment whose state the receiver now has on its disk. None if the cut has failed.
+    pub moment: Option<Instant>,
+    /// True if nothing had changed.
+    pub is_empty: bool,
+    /// Its proof, unless it is empty or has failed.
+    pub proof: Option<Proof>,
+    /// True if it has failed although no writer was to run. Otherwise a failed cut has stronger means left.
+    pub has_stalled: bool,
+    /// The time for which writers were frozen.
+    pub frozen_for: Duration,
+    /// The time for which the writers were only throttled.
+    pub throttled_for: Duration,
+    /// The time that it took to read and send the clones of files after the last round.
+    pub clones_took: Duration,
+    /// The large file for which the last round was too short, if there is one.
+    pub unfinished: Option<PathBuf>,
+    /// Why the receiver could not save its last point of history.
+    pub history_error: Option<String>,
+}
+
+impl CutOutcome {
+    const fn is_decided(&self) -> bool {
+        self.proof.is_some() || self.has_stalled
+    }
+}
+
+/// Why only a freeze yields a cut.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FreezeCause {
+    #[error("the containers that map the large file {0:?} for writing")]
+    Mapped(PathBuf, BTreeSet<u32>),
+    #[error("its containers, because {0:?} is not on ext4, XFS, Btrfs or ZFS")]
+    FileSystem(PathBuf),
+    #[error("its containers, because their writes did not pause")]
+    Restless,
+    #[error("its containers, as their copy_pause allows")]
+    LongPause,
+}
+
+/// The result of the rounds during one hold.
+enum Finding {
+    Proven(Proof),
+    /// It has to be confirmed after the hold.
+    Rest(Rest),
+    /// A writer was busy.
+    Disturbed,
+    /// The time was too short, although no writer ran.
+    Stalled,
+}
+
+impl Sender {
+    pub(super) fn try_cut(&mut self) -> Result<CutOutcome, CopyError> {
+        let began = Instant::now();
+        let have_calls_ended = self.catch_up()?;
+        let mut outcome = CutOutcome { is_empty: self.is_unchanged(), ..CutOutcome::default() };
+        if outcome.is_empty {
+            outcome.moment = Some(began);
+        } else {
+            self.seek_proof(have_calls_ended, &mut outcome)?;
+        }
+        self.report_freezes()?;
+
+        let unfinished = self.sources.iter_mut().filter_map(|source| source.unfinished.take()).min();
+        let Some(moment) = outcome.moment else {
+            // The caller waits long after a freeze, so further tries would let the copy fall behind.
+            let (_, tries) = self.failures.get_or_insert_with(|| (Instant::now(), 0));
+            *tries = tries.saturating_add(if outcome.frozen_for.is_zero() { 1 } else { MIN_TRIES });
+            self.stalls += u64::from(outcome.has_stalled);
+            self.is_committed = false;
+            if self.backlog > 2 * self.count_bytes() + MAX_BACKLOG {
+                return Err(CopyError::TooBusy);
+            }
+            return self.channel.flush().map(|()| CutOutcome { unfinished, ..outcome });
+        };
+        // Writers that have just needed a freeze get no more time for the next cut than the patience.
+        let was_restless = matches!(self.last_freeze, Some((at, FreezeCause::Restless)) if at >= began);
+        self.failures = was_restless.then_some((moment, MIN_TRIES));
+        self.stalls = 0;
+        if let Some(path) = self.sources.iter().find_map(|it| Some(it.path.join(it.suspects.keys().next()?))) {
+            return Err(CopyError::MissedWrite(path));
+        }
+
+        if std::mem::take(&mut self.is_awaited)
+            || !outcome.is_empty
+            || !matches!(self.check, Check::Routine)
+            || self.committed_at.elapsed() >= self.quiet
+        {
+            self.commit(moment)?;
+        }
+        self.log_cut();
+        Ok(CutOutcome { history_error: self.history_error.clone(), ..outcome })
+    }
+
+    fn is_unchanged(&self) -> bool {
+        self.is_committed && self.sources.iter().all(|source| source.deferred.is_empty() && !source.has_doubts())
+    }
+
+    /// Sends the bulk of the changes while the writers run. Returns false if a call of theirs may still be changing a
+    /// file that is in doubt.
+    fn catch_up(&mut self) -> Result<bool, CopyError> {
+        for followed in self.sources.iter_mut().flat_map(|source| source.followed.values_mut()) {
+            followed.collect();
+        }
+        self.scan_open_files()?;
+        let has_doubts =
+            self.sources.iter().any(Source::has_doubts) || self.tracker.as_ref().is_some_and(|it| !it.is_sure());
+        let have_calls_ended = !has_doubts || wait_for_calls(&self.writers.list_running());
+        if have_calls_ended {
+            self.end_doubts();
+        }
+        self.send_bulk().map(|()| have_calls_ended)
+    }
+
+    /// Makes rounds while they get much shorter.
+    fn send_bulk(&mut self) -> Result<(), CopyError> {
+        let mut previous = Duration::MAX;
+        loop {
+            let began = Instant::now();
+            // After a stall, the changes must not wait for a clone that may fail too.
+            self.run_round(Pace::Free, self.stalls == 0)?;
+            self.channel.flush()?;
+            self.round_took = began.elapsed();
+            if self.is_unchanged() || self.round_took < SHORT_ROUND || self.round_took > previous / 2 {
+                return Ok(());
+            }
+            previous = self.round_took;
+        }
+    }
+
+    /// Records that each call has ended whose event was collected before the last scan.
+    fn end_doubts(&mut self) {
+        for followed in self.sources.iter_mut().flat_map(|source| source.followed.values_mut()) {
+            followed.end_doubt();
+        }
+        if let Some(tracker) = &mut self.tracker {
+            tracker.end_doubts();
+        }
+    }
+
+    fn seek_proof(&mut self, have_calls_ended: bool, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+        let is_overdue =
+            self.failures.is_some_and(|(since, count)| count >= MIN_TRIES && since.elapsed() >= self.patience);
+        match self.find_freeze_cause()? {
+            Some(FreezeCause::Mapped(..)) if is_overdue || !have_calls_ended => {}
+            Some(cause) => return self.freeze(cause, outcome),
+            None if have_calls_ended => {
+                self.attempt(&Hold::Nobody, outcome)?;
+                // Write events slow each writer on the host a little, so only busy data gets them.
+                if !outcome.is_decided() && self.tracker.is_none() && self.track_writes().is_ok() && self.catch_up()? {
+                    self.attempt(&Hold::Nobody, outcome)?;
+                }
+                if !outcome.is_decided() && !is_overdue {
+                    self.send_bulk()?;
+                    self.attempt(&Hold::Throttle, outcome)?;
+                }
+            }
+            None => {}
+        }
+        if !outcome.is_decided() && is_overdue {
+            self.send_bulk()?;
+            self.freeze(FreezeCause::Restless, outcome)?;
+        }
+        Ok(())
+    }
+
+    fn find_freeze_cause(&mut self) -> Result<Option<FreezeCause>, CopyError> {
+        #[cfg(test)]
+        if self.always_freezes {
+            return Ok(Some(FreezeCause::Restless));
+        }
+        if self.freeze_limit > FREEZE_LIMIT {
+            return Ok(Some(FreezeCause::LongPause));
+        }
+        if let Some(source) = self.sources.iter().find(|source| !source.file_system.has_reliable_stamps()) {
+            return Ok(Some(FreezeCause::FileSystem(source.path.clone())));
+        }
+        let large = self.sort_unseen(&self.open_files.list_from(Access::Mapped))?.large;
+        let pids = large.iter().filter_map(|file| self.open_files.mappers.get(&file.inode)).flatten().copied();
+        Ok(large.last().map(|file| FreezeCause::Mapped(file.label(&self.sources), pids.collect())))
+    }
+
+    fn freeze(&mut self, cause: FreezeCause, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+        let hold = match &cause {
+            FreezeCause::Mapped(_, pids) => Hold::Freeze(pids.clone()),
+            FreezeCause::FileSystem(_) | FreezeCause::Restless | FreezeCause::LongPause => Hold::FreezeAll,
+        };
+        self.last_freeze = Some((Instant::now(), cause));
+        self.attempt(&hold, outcome)
+    }
+
+    /// Tells the receiver why writers get frozen, so that `volume ls` can say it.
+    fn report_freezes(&mut self) -> Result<(), CopyError> {
+        self.last_freeze.take_if(|(at, _)| at.elapsed() > FREEZE_NOTICE);
+        let cause = self.last_freeze.as_ref().map(|(_, cause)| cause.to_string());
+        if cause != self.reported_freeze && self.sources.iter().all(|source| source.abilities.takes_freeze_causes) {
+            self.channel.send_now(&Command::FreezeCause(cause.clone()))?;
+            self.reported_freeze = cause;
+        }
+        Ok(())
+    }
+
+    fn attempt(&mut self, hold: &Hold, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+        // A throttled writer may hold the lock of a file. The sender then waits for the whole limit.
+        let limit = match *hold == Hold::Throttle && self.can_find_gaps()? {
+            true => (GAP_SEARCH + 3 * self.round_took).min(self.freeze_limit),
+            false => self.freeze_limit,
+        };
+        let began = self.writers.hold(hold, limit).map_err(CopyError::Writers)?;
+        let moment = Instant::now();
+        let finding = match (began, hold) {
+            (Some(began), _) => self.read_in_hold(hold, began + limit),
+            (None, Hold::Nobody | Hold::Throttle) => Ok(Finding::Disturbed),
+            (None, Hold::Freeze(_) | Hold::FreezeAll) => Ok(Finding::Stalled),
+        };
+        let has_held = self.writers.release();
+        let held_for = began.map(|began| began.elapsed().min(limit));
+        match hold {
+            Hold::Nobody => {}
+            Hold::Throttle => outcome.throttled_for += held_for.unwrap_or_default(),
+            Hold::Freeze(_) | Hold::FreezeAll => outcome.frozen_for += held_for.unwrap_or(limit),
+        }
+
+        let finding = match finding? {
+            Finding::Proven(Proof::Standstill) if !has_held => Finding::Stalled,
+            Finding::Proven(_) | Finding::Rest(_) if !has_held => Finding::Disturbed,
+            Finding::Rest(rest) if self.has_overlooked_writer(&rest)? => Finding::Disturbed,
+            finding => finding,
+        };
+        if matches!(finding, Finding::Disturbed) {
+            self.sources.iter_mut().for_each(Source::discard_clones);
+        }
+        outcome.clones_took += self.send_clones()?;
+        outcome.has_stalled = matches!(finding, Finding::Stalled);
+        outcome.proof = match finding {
+            Finding::Proven(proof) => Some(proof),
+            Finding::Rest(rest) => self.have_mappings_rested(&rest).then_some(Proof::Rest),
+            Finding::Disturbed | Finding::Stalled => None,
+        };
+        outcome.moment = outcome.proof.map(|_| moment);
+        self.channel.flush()
+    }
+
+    fn read_in_hold(&mut self, hold: &Hold, deadline: Instant) -> Result<Finding, CopyError> {
+        // Many clones that are each quick can together take longer than hashing their files.
+        let uses_clones = self.stalls.is_multiple_of(2);
+        if *hold == Hold::FreezeAll || self.writers.list_running().is_empty() {
+            return self.read_at_standstill(deadline, uses_clones);
+        }
+
+        if self.tracker.as_ref().is_some_and(Tracker::is_sure) {
+            let mut frozen = BTreeSet::new();
+            if matches!(hold, Hold::Freeze(_)) {
+                self.scan_open_files()?;
+                frozen = self.list_frozen_mappings();
+                self.run_round(Pace::Held(deadline), uses_clones)?;
+            }
+            let budget = match hold {
+                Hold::Nobody => Budget { pace: Pace::Free, rounds: GAP_ROUNDS, time: GAP_SEARCH },
+                _ => Budget { pace: Pace::Held(deadline), rounds: u32::MAX, time: GAP_SEARCH + 3 * self.round_took },
+            };
+            match self.search_gap(&budget, frozen)? {
+                Search::Found => return Ok(Finding::Proven(Proof::Gap)),
+                Search::Busy => return Ok(Finding::Disturbed),
+                Search::Blind => {}
+            }
+        }
+        Ok(self.seek_rest(deadline, uses_clones)?.map_or(Finding::Disturbed, Finding::Rest))
+    }
+
+    fn read_at_standstill(&mut self, deadline: Instant, uses_clones: bool) -> Result<Finding, CopyError> {
+        self.scan_open_files()?;
+        for source in &mut self.sources {
+            source.visited.clear();
+            for followed in source.followed.values_mut() {
+                followed.collect();
+            }
+        }
+        self.end_doubts();
+        if let Some(tracker) = &mut self.tracker {
+            tracker.trust_last_scan();
+        }
+        let is_complete = self.run_round(Pace::Frozen(deadline), uses_clones)?;
+        Ok(if is_complete { Finding::Proven(Proof::Standstill) } else { Finding::Stalled })
+    }
+
+    /// Returns the time that it has taken.
+    fn send_clones(&mut self) -> Result<Duration, CopyError> {
+        let began = Instant::now();
+        let (mut round, sources) = self.begin_round(Pace::Free);
+        sources.iter_mut().try_for_each(|source| source.send_clones(&mut round))?;
+        Ok(began.elapsed())
+    }
+}

@@ -1,0 +1,253 @@
+//! Proves by the kernel's write events that the sender has sent a state which the data had.
+//!
+//! At a *gap*, no event waits, although the sender has waited for the lock of each entry that it has read. So it has
+//! sent each call that has returned, and no part of one that holds a lock. That is only true while each write has an
+//! event, or its file is [compared](super::unseen).
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+#[cfg(test)]
+use super::Omission;
+use super::Sender;
+use super::index::{Inode, inode_of};
+use super::open_files::{Access, OpenFiles};
+use super::rest::Tick;
+use super::round::{Pace, distribute};
+use super::source::Source;
+use super::tail::Obstacle;
+use super::unseen::{SortedFiles, Unseen};
+use super::watcher::Hint;
+use crate::error::CopyError;
+use crate::tree::{Entry, stamp_of};
+use crate::write_events::{DiskWatch, Unavailable};
+
+/// The limits of a search for a gap. It begins no further round beyond either.
+pub(super) struct Budget {
+    pub(super) pace: Pace,
+    pub(super) rounds: u32,
+    pub(super) time: Duration,
+}
+
+/// The result of a search for a gap.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Search {
+    Found,
+    /// Each round has met another write.
+    Busy,
+    /// A write could be unseen.
+    Blind,
+}
+
+/// The state of a group that has write events for all its files.
+#[derive(Debug)]
+pub(super) struct Tracker {
+    watch: DiskWatch,
+    /// True if events may be missing since the last scan of the open files.
+    has_lost_events: bool,
+    /// True if a call from before that scan may still change a file without a further event.
+    has_doubts: bool,
+    /// The files on this host that have write events, and no hints for them yet.
+    written: BTreeSet<Inode>,
+    /// The files on this host that can change without an event, by the last scan and the events since.
+    pub(super) unseen: BTreeSet<Inode>,
+    /// `unseen` before the last scan, because a scan can miss a process that forks and exits.
+    earlier_unseen: BTreeSet<Inode>,
+    /// The part of `unseen` that can change without a new stamp too.
+    mapped: BTreeSet<Inode>,
+}
+
+impl Tracker {
+    const fn new(watch: DiskWatch) -> Self {
+        Self {
+            watch,
+            has_lost_events: true,
+            has_doubts: true,
+            written: BTreeSet::new(),
+            unseen: BTreeSet::new(),
+            earlier_unseen: BTreeSet::new(),
+            mapped: BTreeSet::new(),
+        }
+    }
+
+    /// True if each file that changes has an event, or is known to be unseen.
+    pub(super) const fn is_sure(&self) -> bool {
+        !self.has_lost_events && !self.has_doubts
+    }
+
+    pub(super) const fn end_doubts(&mut self) {
+        self.has_doubts = false;
+    }
+
+    /// Records that no writer has run during the last scan.
+    pub(super) fn trust_last_scan(&mut self) {
+        self.earlier_unseen.clear();
+    }
+
+    /// Returns the files that the new events make unseen.
+    pub(super) fn collect_events(&mut self) -> BTreeSet<Inode> {
+        let activity = self.watch.take();
+        let unseen: BTreeSet<Inode> = activity.unseen.into_iter().map(inode_of).collect();
+        self.has_lost_events |= activity.is_incomplete;
+        self.written.extend(activity.written.into_iter().map(inode_of));
+        self.written.extend(&unseen);
+        self.mapped.extend(&unseen);
+        self.unseen.extend(&unseen);
+        unseen
+    }
+
+    /// Starts again from a scan of the open files. [`Self::collect_events`] must come right before that scan.
+    pub(super) fn on_scan(&mut self, open_files: &OpenFiles, sources: &mut [Source]) {
+        let least_unseen = if self.watch.sees_direct_writes() { Access::Mapped } else { Access::Direct };
+        self.earlier_unseen = std::mem::replace(&mut self.unseen, open_files.list_from(least_unseen));
+        if std::mem::take(&mut self.has_lost_events) {
+            // A lost event may belong to a write that is still in progress, or to an `mprotect`.
+            self.has_doubts = true;
+            self.mapped.extend(&open_files.mapped_read_only);
+        }
+
+        let mapped = std::mem::replace(&mut self.mapped, open_files.list_from(Access::Mapped));
+        let written = std::mem::take(&mut self.written);
+        for source in sources {
+            // The cut has no other hint of a write through a mapping that is read-only by now.
+            for (path, inode) in source.index.find(&mapped) {
+                self.has_doubts |= !self.unseen.contains(&inode);
+                source.add_hint(path, Hint::Written);
+            }
+            // Fanotify misses a write through a name outside the roots.
+            for (path, _) in source.index.find(&written) {
+                source.add_hint(path, Hint::Written);
+            }
+        }
+    }
+}
+
+impl Sender {
+    /// Has write events for all roots from now on, or else for none.
+    pub(super) fn track_writes(&mut self) -> Result<(), Obstacle> {
+        let earlier = self.tracker.take();
+        if self.follows_from.is_none() {
+            return Err(Obstacle::Distrusted);
+        }
+        #[cfg(test)]
+        if self.avoids_gaps {
+            return Err(Obstacle::Distrusted);
+        }
+        if self.watcher.is_none() {
+            return Err(Obstacle::Unwatched);
+        }
+        let prepared = match earlier {
+            Some(tracker) => tracker.watch.prove().map(|()| tracker),
+            None => DiskWatch::start(self.sources.iter().map(|source| source.path.as_path())).map(Tracker::new),
+        };
+        self.tracker = Some(prepared.map_err(|why| match why {
+            Unavailable::Unsupported => Obstacle::FileSystem,
+            other => Obstacle::NoWriteEvents(other),
+        })?);
+        Ok(())
+    }
+
+    pub(super) fn can_find_gaps(&mut self) -> Result<bool, CopyError> {
+        Ok(self.list_compared(&BTreeSet::new())?.is_some())
+    }
+
+    /// The files that each gap has to compare. None if a write could be unseen even so.
+    fn list_compared(&mut self, frozen: &BTreeSet<Inode>) -> Result<Option<Vec<Unseen>>, CopyError> {
+        let Some(tracker) = self.tracker.as_ref().filter(|tracker| tracker.is_sure()) else { return Ok(None) };
+        let unseen = tracker.unseen.union(&tracker.earlier_unseen).filter(|inode| !frozen.contains(inode));
+        let SortedFiles { small, large } = self.sort_unseen(&unseen.copied().collect())?;
+        Ok(large.is_empty().then_some(small))
+    }
+
+    /// Makes rounds until one leaves nothing to send. `frozen` has the mapped files that were read in this freeze.
+    pub(super) fn search_gap(&mut self, budget: &Budget, mut frozen: BTreeSet<Inode>) -> Result<Search, CopyError> {
+        let began = Instant::now();
+        self.sources.iter_mut().for_each(Source::recall_deferred);
+        for count in 0..=budget.rounds {
+            let roots = self.wait_for_visited()?;
+            let Some(compared) = self.list_compared(&frozen)? else { return Ok(Search::Blind) };
+            self.compare_unseen(&compared, &roots)?;
+            let unseen = self.collect_hints(&roots);
+            frozen.retain(|inode| !unseen.contains(inode));
+            if !self.tracker.as_ref().is_some_and(Tracker::is_sure) {
+                return Ok(Search::Blind);
+            }
+            if !self.sources.iter().any(Source::has_work) {
+                return Ok(Search::Found);
+            }
+            if !unseen.is_empty() && self.list_compared(&frozen)?.is_none() {
+                return Ok(Search::Blind);
+            }
+
+            // On a busy machine, a test's writer would rarely run beside a round.
+            #[cfg(test)]
+            std::thread::yield_now();
+            let (mut round, sources) = self.begin_round(budget.pace);
+            if count == budget.rounds || (count > 0 && began.elapsed() > budget.time) || round.is_spent() {
+                break;
+            }
+            for (source, root) in sources.iter_mut().zip(&roots) {
+                // The event with a folder's new name may come a round after that with its old one.
+                if source.hints.is_empty() {
+                    source.remove_vanished(&mut round, root)?;
+                }
+                source.follow_hints(&mut round, root)?;
+            }
+            #[cfg(test)]
+            if self.omission == Some(Omission::SecondLook) && !self.sources.iter().any(Source::has_work) {
+                return Ok(Search::Found);
+            }
+        }
+        Ok(Search::Busy)
+    }
+
+    /// Adds a hint for each of these files that differs from its copy, or may have changed while it was compared.
+    fn compare_unseen(&mut self, files: &[Unseen], roots: &[Entry]) -> Result<(), CopyError> {
+        // A stamp of the present tick would not show another write.
+        let mut since = Tick::now();
+        for Unseen { root, path, .. } in files {
+            if roots[*root].find(path, &self.sources[*root].path)?.is_some_and(|file| !since.follows(&file)) {
+                since = Tick::wait_for_next();
+                break;
+            }
+        }
+
+        for Unseen { root, path, .. } in files {
+            let source = &mut self.sources[*root];
+            let blocks = source.hash_file(path, self.block_size)?;
+            if !source.has_copied(path, &blocks) || !source.has_rested(&roots[*root], path, since)? {
+                source.read_again(path);
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns all events into hints. Returns the files on this host that they make unseen.
+    fn collect_hints(&mut self, roots: &[Entry]) -> BTreeSet<Inode> {
+        let mut events = self.drain_events(roots);
+        let mut unseen = BTreeSet::new();
+        if let Some(tracker) = &mut self.tracker {
+            unseen = tracker.collect_events();
+            #[cfg(test)]
+            if self.omission == Some(Omission::WriteEvents) {
+                tracker.written.clear();
+            }
+            tracker.has_doubts |= events.as_ref().is_none_or(|events| events.has_overflowed);
+            if let Some(events) = &mut events {
+                // An event can come before the new stamp, so `Hint::Touched` would skip the file.
+                events.files.extend(std::mem::take(&mut tracker.written).into_iter().map(|it| (it, Hint::Written)));
+            }
+        }
+        distribute(events, &mut self.sources);
+
+        for source in &mut self.sources {
+            // No event tells that an editor has replaced a root that is a file.
+            let stamp = source.index.get(Path::new("")).map(|copied| copied.stamp);
+            if source.id.is_none() && !source.open().is_ok_and(|root| Some(stamp_of(&root)) == stamp) {
+                source.add_hint(PathBuf::new(), Hint::Touched);
+            }
+        }
+        unseen
+    }
+}

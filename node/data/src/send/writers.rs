@@ -1,0 +1,87 @@
+//! The processes that write to the data, and the ways to keep them from that for a moment.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+/// The longest wait for the system calls that are in progress. A sync of a busy disk can take a second.
+const CALL_LIMIT: Duration = Duration::from_secs(2);
+const CALL_POLL: Duration = Duration::from_millis(1);
+
+/// The restraint on the writers during one attempt at a cut.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Hold {
+    /// They run freely.
+    Nobody,
+    /// They get next to no processor time. That interrupts no system call, and proves nothing.
+    Throttle,
+    /// The containers of these processes are frozen, and the others are throttled.
+    Freeze(BTreeSet<u32>),
+    /// All are frozen.
+    FreezeAll,
+}
+
+/// The processes that write to the data.
+pub trait Writers: Send {
+    /// Their ids.
+    ///
+    /// # Errors
+    /// They cannot be found.
+    fn list(&mut self) -> io::Result<Vec<u32>>;
+
+    /// The ids of those that are not frozen.
+    fn list_running(&mut self) -> Vec<u32>;
+
+    /// Returns once a hold is in force, with the time at which it began. None if a freeze takes too long, or nobody can
+    /// be throttled. The hold ends by itself after `limit`. [`Self::release`] follows either way.
+    ///
+    /// # Errors
+    /// They cannot be held.
+    fn hold(&mut self, hold: &Hold, limit: Duration) -> io::Result<Option<Instant>>;
+
+    /// Ends the hold. Returns true if no frozen writer has run, and no writer has started, since [`Self::hold`].
+    fn release(&mut self) -> bool;
+}
+
+/// The counters of a thread that stand still during one system call.
+struct Work {
+    user_ticks: u64,
+    reads_and_writes: u64,
+}
+
+impl Work {
+    /// None if the thread is gone, or sleeps in a way that a signal would end. No call that changes a file does that.
+    fn read(thread: &Path) -> Option<Self> {
+        let stat = fs::read(thread.join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+        if !matches!(fields.next()?, "R" | "D") {
+            return None;
+        }
+        let user_ticks = fields.nth(10)?.parse().ok()?;
+
+        // A kernel without these counters only makes the wait longer.
+        let io = fs::read_to_string(thread.join("io")).unwrap_or_default();
+        let counts = io.lines().filter_map(|line| line.strip_prefix("sysc")?.split_once(": ")?.1.parse::<u64>().ok());
+        Some(Self { user_ticks, reads_and_writes: counts.sum() })
+    }
+
+    /// The kernel estimates the user's share of the time, so one tick proves nothing.
+    const fn exceeds(&self, earlier: &Self) -> bool {
+        self.reads_and_writes > earlier.reads_and_writes || self.user_ticks > earlier.user_ticks + 1
+    }
+}
+
+/// Waits until each thread of these processes has left the system call that it is in. So each change that has begun has
+/// ended, and has sent its event. Returns false if that takes too long.
+pub(super) fn wait_for_calls(pids: &[u32]) -> bool {
+    let deadline = Instant::now() + CALL_LIMIT;
+    let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten());
+    let mut busy: Vec<(PathBuf, Work)> = threads.filter_map(|it| Some((it.path(), Work::read(&it.path())?))).collect();
+    while !busy.is_empty() && Instant::now() < deadline {
+        std::thread::sleep(CALL_POLL);
+        busy.retain(|(thread, earlier)| Work::read(thread).is_some_and(|work| !work.exceeds(earlier)));
+    }
+    busy.is_empty()
+}

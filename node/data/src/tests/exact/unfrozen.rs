@@ -1,0 +1,162 @@
+//! Compares the cuts that freeze nobody with the exact model.
+
+use super::*;
+use crate::send::Omission;
+use crate::tests::file_systems::with_file_system;
+
+/// A stream ends after this many cuts, because the writer's notes grow.
+const CUTS_PER_STREAM: u32 = 250;
+/// A control has this many streams to go wrong.
+const CONTROL_STREAMS: u32 = 200;
+
+/// The conditions of a stream. Each leads to another way to cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Setting {
+    Plain,
+    /// The writer pauses only while it is throttled.
+    Restless,
+    /// The writer is frozen whenever it maps a file, but another one runs on.
+    BesideBystander,
+    Unwatched,
+}
+
+/// Judges all cuts until `count` of them have this proof. Returns the first wrong one, with the count before it.
+fn run_stream(
+    hosts: &mut Hosts,
+    proof: Proof,
+    setting: Setting,
+    count: u32,
+    omission: Option<Omission>,
+) -> Result<(), (Verdict, u32)> {
+    begin_anew(hosts);
+    let mut process = Process::start(hosts, true, false);
+    process.is_restless = setting == Setting::Restless;
+    process.has_bystander = setting == Setting::BesideBystander;
+    process.most_steps = if process.is_restless { [100; 3] } else { [2, 4, 10] };
+    let mut steps = process.share_steps();
+    let seed = u64::from(process.child.id());
+    let mut sender = hosts.connect_with(process);
+    sender.omission = omission;
+    sender.patience = Duration::MAX;
+    sender.clones_from = |_| 8 * BLOCK;
+    sender.wants_tail = proof == Proof::Gap;
+    sender.follows_from = Some((seed % 16 + 1) * BLOCK);
+    sender.avoids_gaps = proof == Proof::Rest;
+    match setting {
+        Setting::Plain | Setting::Restless => {}
+        Setting::BesideBystander => sender.max_compared = 0,
+        Setting::Unwatched => sender.drop_watcher(),
+    }
+
+    let mut proven = 0;
+    for cuts in 0..1_000 * count {
+        // Few cuts should be empty.
+        if !sender.has_changes() && rustix::io::ioctl_fionread(&steps) == Ok(0) {
+            steps.write_all(&[0; 2]).unwrap();
+            thread::park_timeout(Duration::from_micros(200));
+        }
+        let noted = count_notes(hosts);
+        let outcome = sender.cut().unwrap();
+        assert!(outcome.frozen_for.is_zero() || setting == Setting::BesideBystander);
+        if outcome.moment.is_none() {
+            continue;
+        }
+        match judge(hosts, digest_copy(hosts), noted) {
+            Verdict::Right => {}
+            wrong => return Err((wrong, proven)),
+        }
+        let is_typical = match setting {
+            Setting::Plain | Setting::Unwatched => true,
+            Setting::Restless => !outcome.throttled_for.is_zero(),
+            Setting::BesideBystander => !outcome.frozen_for.is_zero(),
+        };
+        proven += u32::from(is_typical && outcome.proof == Some(proof));
+        if proven == count {
+            return Ok(());
+        }
+        if cuts % 32 == 0 && omission.is_none() {
+            sender.begin_check();
+            sender.check_some().unwrap();
+        }
+    }
+    panic!("only {proven} cuts by {proof:?} with {setting:?}");
+}
+
+pub(super) fn assert_right_cuts_of(hosts: &mut Hosts, proof: Proof, setting: Setting, count: u32) {
+    let kind = name_file_system(&hosts.path("")).unwrap_or_default();
+    for done in (0..count).step_by(CUTS_PER_STREAM as usize) {
+        let more = CUTS_PER_STREAM.min(count - done);
+        let result = run_stream(hosts, proof, setting, more, None);
+        assert_eq!(result, Ok(()), "after {done} cuts by {proof:?} on {kind} with {setting:?}");
+        println!("{} right cuts by {proof:?} on {kind} with {setting:?}", done + more);
+    }
+}
+
+/// The file systems run side by side, because most cuts wait for a tick of the clock.
+fn assert_right_cuts(test: &str, kinds: &[&str], proof: Proof, setting: Setting, count: u32) {
+    if lacks_root(test) {
+        return;
+    }
+    thread::scope(|scope| {
+        for kind in kinds {
+            scope.spawn(move || {
+                with_file_system(test, kind, |hosts| assert_right_cuts_of(hosts, proof, setting, count))
+            });
+        }
+    });
+}
+
+fn assert_wrong_cut(test: &str, kind: &str, proof: Proof, omission: Omission) {
+    with_file_system(test, kind, |hosts| {
+        let run = |_| run_stream(hosts, proof, Setting::Plain, CUTS_PER_STREAM, Some(omission));
+        let mut results = (0..CONTROL_STREAMS).map(run).enumerate();
+        let (stream, wrong) = results.find(|(_, result)| result.is_err()).expect("a wrong cut");
+        println!("{proof:?} without {omission:?}: {wrong:?} in stream {stream}");
+    });
+}
+
+fn assert_right_cuts_in_each_setting(test: &str, count: u32) {
+    for setting in [Setting::Plain, Setting::Restless, Setting::BesideBystander] {
+        assert_right_cuts(test, &["ext4", "xfs"], Proof::Gap, setting, count);
+        assert_right_cuts(test, &["btrfs", "ext4", "xfs"], Proof::Rest, setting, count);
+    }
+    assert_right_cuts(test, &["btrfs"], Proof::Rest, Setting::Unwatched, count);
+}
+
+#[test]
+fn cuts_in_each_setting_are_states_that_existed() {
+    assert_right_cuts_in_each_setting("cuts_in_each_setting_are_states_that_existed", 10);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn many_cuts_in_each_setting_are_states_that_existed() {
+    assert_right_cuts_in_each_setting("many_cuts_in_each_setting_are_states_that_existed", 1_000);
+}
+
+#[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_cuts_at_gaps_are_states_that_existed() {
+    let test = "hundred_thousand_cuts_at_gaps_are_states_that_existed";
+    assert_right_cuts(test, &["ext4", "ext4", "xfs", "xfs"], Proof::Gap, Setting::Plain, 25_000);
+}
+
+#[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_cuts_at_rest_are_states_that_existed() {
+    let test = "hundred_thousand_cuts_at_rest_are_states_that_existed";
+    assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Plain, 25_000);
+}
+
+#[test]
+#[ignore = "is a control of the long models"]
+fn cut_without_a_second_look_is_wrong() {
+    assert_wrong_cut("cut_without_a_second_look_is_wrong", "ext4", Proof::Gap, Omission::SecondLook);
+    assert_wrong_cut("cut_without_a_second_look_is_wrong", "btrfs", Proof::Rest, Omission::SecondLook);
+}
+
+#[test]
+#[ignore = "is a control of the long models"]
+fn cut_that_compares_no_mappings_is_wrong() {
+    assert_wrong_cut("cut_that_compares_no_mappings_is_wrong", "ext4", Proof::Gap, Omission::Mappings);
+}
