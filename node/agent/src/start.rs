@@ -231,6 +231,7 @@ async fn agent(
         (End::Stopped, None | Some(Ended::Upgrade(_))) => agent.depart(&mut sources, &mut signals).await,
         (end, _) => end,
     };
+    agent.end_feeds().await;
     let next = next.filter(|_| !agent.is_signalled);
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());

@@ -16,7 +16,7 @@ mod tally;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -48,6 +48,19 @@ const JOURNAL: &str = "journal";
 struct Files {
     /// True if a crash or an error has left a part of `unapplied` applied.
     is_replay: bool,
+    /// The staging folders to which the journal has been applied since their last sync.
+    unsynced: BTreeSet<PathBuf>,
+}
+
+impl Files {
+    /// Syncs those of these staging folders that need it. The disks of the others can sleep.
+    fn sync(&mut self, stagings: &[PathBuf]) -> Result<(), CopyError> {
+        for staging in stagings.iter().filter(|staging| self.unsynced.contains(*staging)) {
+            Staging::open(staging)?.sync()?;
+        }
+        self.unsynced.clear();
+        Ok(())
+    }
 }
 
 /// The point that has to be saved before more of the journal is applied.
@@ -116,7 +129,7 @@ impl GroupCopy {
             host: host.to_owned(),
             stream: Mutex::default(),
             history: Mutex::default(),
-            files: Mutex::new(Files { is_replay: true }),
+            files: Mutex::new(Files { is_replay: true, unsynced: BTreeSet::new() }),
             deletions: Mutex::new(Deletions::open(folder, &ledger)?),
             reservations: Mutex::default(),
             ledger: Mutex::new(ledger),
@@ -387,10 +400,13 @@ impl GroupCopy {
         while journal.offset < end {
             let record = journal.next(&mut payload).map_err(io::Error::other).at(&path)?;
             match record {
-                Record::Change(Command::Select(root)) => selected = stagings.get(root as usize),
+                Record::Change(Command::Select(root)) => {
+                    selected = stagings.get(root as usize);
+                    files.unsynced.extend(ledger.stagings.get(root as usize).cloned());
+                }
                 Record::Change(change) => applier.apply(selected.ok_or(CopyError::Protocol)?, change, &payload)?,
                 Record::Barrier => {
-                    stagings.iter().try_for_each(Staging::sync)?;
+                    files.sync(&ledger.stagings)?;
                     self.write_state(&Ledger { unapplied: journal.offset..ledger.unapplied.end, ..ledger.clone() })?;
                     lock(&self.ledger).unapplied.start = journal.offset;
                 }
@@ -408,9 +424,7 @@ impl GroupCopy {
             return Err(CopyError::Busy);
         }
         let ledger = lock(&self.ledger).clone();
-        for member in ledger.cut.iter().flat_map(|cut| &cut.members).filter(|_| ledger.unapplied.end > 0) {
-            Staging::open(&member.root.staging)?.sync()?;
-        }
+        files.sync(&ledger.stagings)?;
         let epoch = ledger.epoch + 1;
         self.replace_ledger(Ledger { epoch, unapplied: 0..0, ..ledger })?;
         lock(&self.deletions).on_applied(&lock(&self.ledger));

@@ -16,6 +16,7 @@ mod history;
 mod manifest;
 pub mod mount_point;
 pub mod old_copy;
+mod owed_mark;
 mod packing;
 mod root;
 mod send;
@@ -33,6 +34,7 @@ pub use file_system::{find_slow_file, is_on_network, name_file_system};
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password, expire_index_caches};
 pub use manifest::{LoggedCut, Manifest};
+pub use owed_mark::write_owed_mark;
 pub use root::{Examined, examine, find_mark};
 pub use send::{CutOutcome, FREEZE_LIMIT, Hold, Original, PATIENCE, Progress, Proof, Sender, Writers};
 pub use staging::{

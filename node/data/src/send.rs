@@ -9,6 +9,7 @@ mod content;
 mod cut;
 mod gaps;
 mod index;
+mod marks;
 mod open_files;
 mod progress;
 mod recorder;
@@ -46,7 +47,7 @@ use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::manifest::Manifest;
 use crate::packing::Packer;
-use crate::root::{measure, read_mark, write_mark};
+use crate::root::{measure, read_mark};
 use crate::tree::{Entry, Summary};
 use crate::wire::{Abilities, Channel, Command, Commit, Reply};
 
@@ -86,6 +87,8 @@ pub struct Original {
     pub path: PathBuf,
     /// The lineage of the cuts, if it gets the mark of each.
     pub lineage: Option<Lineage>,
+    /// The file that takes the marks of the cuts which find it unchanged, for [`crate::write_owed_mark`].
+    pub owed_mark: Option<PathBuf>,
 }
 
 /// Sends cuts of folders and files to a [`GroupCopy`](crate::GroupCopy). It must not be used after an error.
@@ -102,6 +105,8 @@ pub struct Sender {
     /// The size of the data, and its blocks when that was measured.
     measured: (u64, Option<u64>),
     backlog: u64,
+    /// The roots that the next cut has to mark.
+    changed_roots: BTreeSet<usize>,
     /// True if the receiver's last cut is of this stream, and nothing has been sent since.
     is_committed: bool,
     /// True if the receiver is to hear of the next cut, even if that is empty.
@@ -181,6 +186,7 @@ impl Sender {
             number: 0,
             measured: (0, None),
             backlog: 0,
+            changed_roots: (0..originals.len()).collect(),
             is_committed: false,
             is_awaited: false,
             failures: None,
@@ -359,6 +365,7 @@ impl Sender {
             recorder: &mut self.recorder,
             progress: &self.progress,
             backlog: &mut self.backlog,
+            changed_roots: &mut self.changed_roots,
             block_size: self.block_size,
             settling: self.settling,
             pace,
@@ -435,36 +442,6 @@ impl Sender {
         Ok(())
     }
 
-    /// Marks the originals before the receiver has the cut. So a home that returns with an earlier mark has lost data.
-    fn write_marks(&mut self) -> Result<(), CopyError> {
-        self.check_marks()?;
-        for source in &mut self.sources {
-            let Some(lineage) = &source.lineage else { continue };
-            write_mark(&source.open()?, &lineage.mark_at(self.number)).at(&source.path)?;
-            source.mark_number = Some(self.number);
-        }
-        Ok(())
-    }
-
-    /// Fails if this stream has been replaced, or the one before has made a last cut since the offer. Also fails
-    /// if a root has gone back in time: `zfs rollback` keeps its id and sends no event, so only its mark tells.
-    fn check_marks(&self) -> Result<(), CopyError> {
-        for source in &self.sources {
-            let Some(lineage) = &source.lineage else { continue };
-            let mark = read_mark(&source.open()?).at(&source.path)?;
-            let number = mark.as_ref().map(|mark| mark.number);
-            // An editor replaces a root that is a file with one that has no mark. Each round looks at such a root.
-            let is_new_file = source.id.is_none() && mark.is_none();
-            if number < source.mark_number && !is_new_file {
-                return Err(CopyError::Replaced(source.path.clone()));
-            }
-            if number > source.mark_number || mark.is_some_and(|mark| !lineage.contains(&mark)) {
-                return Err(CopyError::Busy);
-            }
-        }
-        self.progress.advance(0)
-    }
-
     /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.
     fn count_bytes(&mut self) -> u64 {
         let blocks: u64 = self.sources.iter().map(|source| source.index.count_blocks(|_| true)).sum();
@@ -474,11 +451,12 @@ impl Sender {
 
     fn list_copies(&mut self, originals: &[Original]) -> Result<(), CopyError> {
         let mut sizes = Vec::new();
-        for (number, Original { path, lineage }) in originals.iter().enumerate() {
+        for (number, original) in originals.iter().enumerate() {
+            let path = &original.path;
             let root = Entry::open_root(path).at(path)?;
             let file_system = FileSystem::of(&root).at(path)?;
             file_system.check_local(path)?;
-            let mut source = Source::new(number, path.clone(), lineage.clone(), &root, file_system);
+            let mut source = Source::new(number, original.clone(), &root, file_system);
             source.mark_number = read_mark(&root).ok().flatten().map(|mark| mark.number);
             self.number = self.number.max(source.mark_number.filter(|it| *it <= MAX_ADOPTED_NUMBER).unwrap_or(0));
             sizes.push(measure(&root, path, |_| self.progress.advance(0))?);

@@ -58,7 +58,7 @@ pub(crate) enum TrialEnd {
 }
 
 /// True if this agent is the child of a trial.
-pub(super) fn is_on_trial() -> bool {
+pub(crate) fn is_on_trial() -> bool {
     std::env::var_os(TRIAL_VARIABLE).is_some()
 }
 

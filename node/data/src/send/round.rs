@@ -53,6 +53,7 @@ pub(super) struct Round<'a> {
     pub(super) progress: &'a Progress,
     /// The bytes of changes that were sent since the last cut.
     pub(super) backlog: &'a mut u64,
+    pub(super) changed_roots: &'a mut BTreeSet<usize>,
     pub(super) block_size: u64,
     pub(super) follows_from: Option<u64>,
     /// The size from which files are cloned in the last round, and left unread before it.
@@ -78,6 +79,7 @@ impl Round<'_> {
     pub(super) fn send(&mut self, root: usize, command: &Command, payload: &[u8]) -> Result<(), CopyError> {
         if self.selected.replace(root) != Some(root) {
             self.channel.queue(&Command::Select(root as u32), &[]);
+            self.changed_roots.insert(root);
         }
         *self.backlog += payload.len() as u64 + 1;
         if let Some(recorder) = self.recorder {

@@ -13,6 +13,7 @@ use dunlin_gossip::wire::codec;
 
 use dunlin_gossip::model::Lineage;
 
+use super::Original;
 use super::clones::Cloner;
 use super::content::{FileState, Followed};
 use super::index::{Copied, Index, Inode, inode_of};
@@ -67,6 +68,9 @@ pub(super) struct Source {
     pub(super) lineage: Option<Lineage>,
     /// The number of the mark that this stream last wrote, or else found at its start.
     pub(super) mark_number: Option<u64>,
+    /// The file for the marks that it is spared, and the number of the last such mark.
+    pub(super) owed_mark: Option<PathBuf>,
+    pub(super) owed_number: Option<u64>,
     /// Identifies the root, if it is a folder.
     pub(super) id: Option<CopyId>,
     pub(super) file_system: FileSystem,
@@ -102,19 +106,16 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(
-        number: usize,
-        path: PathBuf,
-        lineage: Option<Lineage>,
-        root: &Entry,
-        file_system: FileSystem,
-    ) -> Self {
+    pub(super) fn new(number: usize, original: Original, root: &Entry, file_system: FileSystem) -> Self {
+        let Original { path, lineage, owed_mark } = original;
         Self {
             number,
             cloner: Cloner::new(&path),
             path,
             lineage,
             mark_number: None,
+            owed_mark,
+            owed_number: None,
             id: root.metadata.is_dir().then(|| CopyId::of(&root.metadata)),
             file_system,
             devices: BTreeSet::new(),

@@ -10,6 +10,7 @@ mod file_systems;
 mod holds;
 mod limited_hosts;
 mod manifests;
+mod marks;
 pub(crate) mod model;
 mod tails;
 
@@ -190,6 +191,7 @@ impl Hosts {
         let original = |suffix| Original {
             path: self.path(&format!("original{suffix}")),
             lineage: is_root().then(|| self.lineage.clone()),
+            owed_mark: Some(self.path(&format!("marked/owed/data{suffix}"))),
         };
         let originals: Vec<Original> = self.suffixes.iter().map(original).collect();
         let mut sender = Sender::start(&originals, channel, Box::new(writers), Arc::clone(&self.progress))?;

@@ -7,18 +7,32 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bollard::Docker;
-use dunlin_data::find_mark;
+use dunlin_core::contract::MoveFailure;
 use dunlin_data::old_copy::find_note;
+use dunlin_data::{find_mark, write_owed_mark};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::VolumeName;
 use tokio::fs;
 
 use super::engine::Engine;
-use super::offers::{Offer, locate};
+use super::offers::{Offer, judge_copy_error, locate, on_thread};
 use crate::Drivers;
 use crate::blocking::blocking;
 
+/// The folder in `DATA/marked` with the marks that unchanged folders have been spared.
+const OWED: &str = "owed";
+
 impl Drivers {
+    /// Gives each folder the mark of its last cut, because an older version of the agent would offer it as it is.
+    pub async fn write_owed_marks(&self) {
+        let Ok(mut files) = fs::read_dir(self.shared.engine.dirs.marked().join(OWED)).await else { return };
+        while let Ok(Some(file)) = files.next_entry().await {
+            if let Ok(Err(error)) = on_thread(move || write_owed_mark(&file.path(), None)).await {
+                tracing::warn!(%error, "cannot mark a folder");
+            }
+        }
+    }
+
     /// The data that this node has marked and still has, except for that in `known`, and for old copies with a note.
     pub async fn list_marked(&self, known: &BTreeSet<VolumeName>) -> Vec<VolumeName> {
         let mut found = Vec::new();
@@ -56,9 +70,25 @@ impl Engine {
         self.dirs.marked().join(format!("{:016x}", hash64(name.0.as_bytes())))
     }
 
+    pub(super) fn locate_owed_mark(&self, name: &VolumeName) -> PathBuf {
+        self.dirs.marked().join(OWED).join(self.marker(name).file_name().unwrap_or_default())
+    }
+
+    /// Gives data the mark of its last cut, if it has been spared that.
+    pub(super) async fn write_owed_mark(&self, name: &VolumeName, place: Option<PathBuf>) -> Result<(), MoveFailure> {
+        let file = self.locate_owed_mark(name);
+        on_thread(move || write_owed_mark(&file, place.as_deref())).await?.map_err(judge_copy_error)
+    }
+
     /// Accepts whatever data has this name from now on.
     pub(crate) async fn forget_mark(&self, name: &VolumeName) {
         let _had_none = fs::remove_file(self.marker(name)).await;
+    }
+
+    /// Forgets all about the marks of data that this node has given up.
+    pub(crate) async fn forget_data(&self, name: &VolumeName) {
+        self.forget_mark(name).await;
+        let _had_none = fs::remove_file(self.locate_owed_mark(name)).await;
     }
 
     /// Refuses data that has had a mark, or lies in such data, if that has none now.

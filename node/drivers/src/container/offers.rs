@@ -342,6 +342,7 @@ impl Drivers {
             if volume.as_ref().is_some_and(|volume| !is_local(volume)) {
                 return Err(OfferError::Unfit(name.clone(), "it keeps its data in a plugin or on a device".to_owned()));
             }
+            self.shared.engine.write_owed_mark(name, path.clone()).await?;
             roots.push(OfferedRoot {
                 data: OfferedData::unmarked(name.clone(), *since),
                 is_protected: transfer.protected.contains_key(name),
@@ -388,7 +389,8 @@ impl Drivers {
             let gone =
                 || permanent(format!("{} is gone; `dunlin volume rm {name} --forget` gives it up", name.describe()));
             let path = root.path.clone().ok_or_else(gone)?;
-            Ok(Original { path, lineage: root.is_marked.then(|| root.data.lineage.clone()) })
+            let owed_mark = (offer.moving.is_none() && !root.data.is_file).then(|| engine.locate_owed_mark(name));
+            Ok(Original { path, lineage: root.is_marked.then(|| root.data.lineage.clone()), owed_mark })
         };
         offer.roots.iter().map(original).collect()
     }

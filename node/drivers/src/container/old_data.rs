@@ -103,7 +103,7 @@ impl Drivers {
             on_thread(release).await?.map_err(permanent)?;
         }
 
-        self.shared.engine.forget_mark(&name).await;
+        self.shared.engine.forget_data(&name).await;
         if !name.is_folder()
             && let Err(why) = self.remove_volume(&name.0).await
         {

@@ -147,7 +147,7 @@ impl Engine {
                 Err(describe_error(&error))
             }
             _ => {
-                self.forget_mark(&VolumeName(name.to_owned())).await;
+                self.forget_data(&VolumeName(name.to_owned())).await;
                 Ok(())
             }
         }

@@ -1,0 +1,62 @@
+//! Keeps the [marks](crate::root) of the originals in step with the cuts.
+
+use dunlin_gossip::model::Mark;
+
+use super::Sender;
+use super::source::Source;
+use crate::error::{AtPath as _, CopyError};
+use crate::owed_mark::OwedMark;
+use crate::root::{read_mark, write_mark};
+
+impl Source {
+    /// Returns its mark. Fails if another stream has marked it, or it has gone back in time: `zfs rollback` keeps its
+    /// id and sends no event, so only its mark tells.
+    fn check_mark(&self) -> Result<Option<Mark>, CopyError> {
+        let Some(lineage) = &self.lineage else { return Ok(None) };
+        let mark = read_mark(&self.open()?).at(&self.path)?;
+        let number = mark.as_ref().map(|mark| mark.number);
+        // An editor replaces a root that is a file with one that has no mark. Each round looks at such a root.
+        let is_new_file = self.id.is_none() && mark.is_none();
+        if number < self.mark_number && !is_new_file {
+            return Err(CopyError::Replaced(self.path.clone()));
+        }
+        if number > self.mark_number.max(self.owed_number) || mark.as_ref().is_some_and(|it| !lineage.contains(it)) {
+            return Err(CopyError::Busy);
+        }
+        Ok(mark)
+    }
+}
+
+impl Sender {
+    /// Marks the originals before the receiver has the cut. So a home that returns with an earlier mark has lost data.
+    pub(super) fn write_marks(&mut self) -> Result<(), CopyError> {
+        self.check_marks()?;
+        for source in &mut self.sources {
+            let Some(lineage) = &source.lineage else { continue };
+            // If the agent's disk takes no writes, the root is marked itself.
+            let owed = source.owed_mark.as_deref().and_then(|path| OwedMark::lock(path).ok());
+            // An agent that stops cancels its streams, and then writes the marks that are owed.
+            self.progress.advance(0)?;
+
+            if !self.changed_roots.remove(&source.number)
+                && let Some((owed, present)) = owed.as_ref().zip(source.check_mark()?)
+                && owed.record(&source.path, &present, self.number).is_ok()
+            {
+                source.owed_number = Some(self.number);
+            } else {
+                write_mark(&source.open()?, &lineage.mark_at(self.number)).at(&source.path)?;
+                source.mark_number = Some(self.number);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if this stream has been replaced, the one before has made a last cut since the offer, or a root has gone
+    /// back in time.
+    pub(super) fn check_marks(&self) -> Result<(), CopyError> {
+        for source in &self.sources {
+            source.check_mark()?;
+        }
+        self.progress.advance(0)
+    }
+}

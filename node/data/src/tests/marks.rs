@@ -1,0 +1,56 @@
+//! Tests the marks of a folder that stays unchanged beside a busy one.
+
+use super::*;
+use crate::root::write_mark;
+use crate::tree::{Entry, stamp_of};
+
+/// Runs a test after the first cut of `original` and `original2`.
+fn with_two_roots(name: &str, test: impl FnOnce(&Hosts, &mut Sender)) {
+    if lacks_root(name) {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    hosts.suffixes = &["", "2"];
+    fs::create_dir(hosts.path("original2")).unwrap();
+    hosts.branch_off(1);
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    test(&hosts, &mut sender);
+}
+
+fn add_and_cut(hosts: &Hosts, sender: &mut Sender, path: &str) {
+    fs::write(hosts.path(path), "row").unwrap();
+    make_cut(sender);
+}
+
+fn read_mark_for_offer(hosts: &Hosts) -> u64 {
+    write_owed_mark(&hosts.path("marked/owed/data2"), None).unwrap();
+    find_mark(&hosts.path("original2")).unwrap().number
+}
+
+#[test]
+fn idle_folder_is_untouched_until_an_offer_needs_its_mark() {
+    with_two_roots("idle_folder_is_untouched_until_an_offer_needs_its_mark", |hosts, sender| {
+        let read_stamp = || stamp_of(&Entry::open_root(&hosts.path("original2")).unwrap());
+        let before = read_stamp();
+        let_stamps_settle();
+        add_and_cut(hosts, sender, "original/a");
+        assert_eq!(read_stamp(), before);
+        assert_eq!(read_mark_for_offer(hosts), 2);
+
+        add_and_cut(hosts, sender, "original/b");
+        assert_eq!(read_mark_for_offer(hosts), 3);
+    });
+}
+
+#[test]
+fn snapshot_from_before_a_change_does_not_get_the_mark_of_the_last_cut() {
+    with_two_roots("snapshot_from_before_a_change_does_not_get_the_mark_of_the_last_cut", |hosts, sender| {
+        add_and_cut(hosts, sender, "original/a");
+        add_and_cut(hosts, sender, "original2/a");
+        add_and_cut(hosts, sender, "original/b");
+        write_mark(&Entry::open_root(&hosts.path("original2")).unwrap(), &hosts.lineage.mark_at(1)).unwrap();
+        assert_eq!(read_mark_for_offer(hosts), 1);
+        assert!(matches!(try_cut(sender), Err(CopyError::Replaced(_))));
+    });
+}
