@@ -12,6 +12,7 @@ mod pauses;
 mod power;
 mod remedies;
 mod restores;
+mod resuming;
 mod spare_images;
 mod standby;
 mod support;

@@ -52,3 +52,8 @@ fn now() -> dunlin_gossip::time::Wall {
     let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     dunlin_gossip::time::Wall(dunlin_gossip::time::millis(since_1970))
 }
+
+/// Tells this boot of the host from all others.
+fn identify_boot() -> std::io::Result<u64> {
+    std::fs::read("/proc/sys/kernel/random/boot_id").map(|id| dunlin_gossip::hash::hash64(&id))
+}

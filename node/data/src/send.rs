@@ -9,11 +9,13 @@ mod content;
 mod cut;
 mod gaps;
 mod index;
+mod listing;
 mod marks;
 mod open_files;
 mod progress;
 mod recorder;
 mod rest;
+mod resume;
 mod round;
 mod source;
 mod tail;
@@ -24,7 +26,6 @@ mod writers;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use check::{Check, Pass};
@@ -32,24 +33,23 @@ use cut::FreezeCause;
 pub use cut::{CutOutcome, PATIENCE, Proof};
 use dunlin_gossip::model::Lineage;
 use gaps::Tracker;
-use index::{Content, Copied, Inode};
+use index::Inode;
 use open_files::OpenFiles;
 pub use progress::Progress;
 use recorder::Recorder;
+use resume::ResumeLog;
 use round::{Pace, Round};
 use source::Source;
 use tail::Tail;
 use watcher::{Events, Hint, Watcher};
 pub use writers::{Hold, Writers};
 
-use crate::blocks::choose_block_size;
-use crate::error::{AtPath as _, CopyError};
+use crate::error::CopyError;
 use crate::file_system::FileSystem;
 use crate::manifest::Manifest;
 use crate::packing::Packer;
-use crate::root::{measure, read_mark};
 use crate::tree::{Entry, Summary};
-use crate::wire::{Abilities, Channel, Command, Commit, Reply};
+use crate::wire::{Channel, Command, Commit, Reply};
 
 /// The longest [`Hold`], unless the data's owner allows more.
 pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
@@ -61,8 +61,6 @@ const QUIET: Duration = Duration::from_secs(6);
 const LARGE: u64 = 4 << 20;
 /// A renamed folder with fewer entries and blocks is sent again, because a rename costs the receiver two syncs.
 const MIN_RENAMED: u64 = 4_000;
-/// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
-const MAX_ADOPTED_NUMBER: u64 = 1 << 62;
 
 /// A step that a test leaves out, to show that the exact model notices.
 #[cfg(test)]
@@ -99,6 +97,7 @@ pub struct Sender {
     sources: Vec<Source>,
     watcher: Option<Watcher>,
     recorder: Option<Recorder>,
+    resume_log: Option<ResumeLog>,
     block_size: u64,
     /// The number of the last cut.
     number: u64,
@@ -165,12 +164,14 @@ impl std::fmt::Debug for Sender {
 }
 
 impl Sender {
-    /// Measures the originals, and learns what the receiver has from earlier streams.
+    /// Measures the originals, and learns what the receiver has from earlier streams. With the same `resume_log` as the
+    /// last stream, neither side reads the files that have not changed since.
     ///
     /// # Errors
     /// An original cannot be copied, or the receiver fails.
     pub fn start(
         originals: &[Original],
+        resume_log: Option<PathBuf>,
         channel: Channel,
         writers: Box<dyn Writers>,
         progress: Arc<Progress>,
@@ -182,6 +183,7 @@ impl Sender {
             sources: Vec::new(),
             watcher: Some(Watcher::default()),
             recorder: None,
+            resume_log: None,
             block_size: 0,
             number: 0,
             measured: (0, None),
@@ -223,7 +225,7 @@ impl Sender {
             settling: SETTLING,
             quiet: QUIET,
         };
-        sender.list_copies(originals).map_err(|error| sender.give_up(error))?;
+        sender.list_copies(originals, resume_log).map_err(|error| sender.give_up(error))?;
         Ok(sender)
     }
 
@@ -247,7 +249,7 @@ impl Sender {
     #[cfg(test)]
     pub(crate) fn forget_abilities(&mut self) {
         for source in &mut self.sources {
-            source.abilities = Abilities::decode(&[]);
+            source.abilities = crate::wire::Abilities::decode(&[]);
         }
     }
 
@@ -363,6 +365,7 @@ impl Sender {
             cloned_bytes: 0,
             watcher: &mut self.watcher,
             recorder: &mut self.recorder,
+            resume_log: &mut self.resume_log,
             progress: &self.progress,
             backlog: &mut self.backlog,
             changed_roots: &mut self.changed_roots,
@@ -449,52 +452,6 @@ impl Sender {
         (self.measured.0 + blocks * self.block_size).saturating_sub(first * self.block_size)
     }
 
-    fn list_copies(&mut self, originals: &[Original]) -> Result<(), CopyError> {
-        let mut sizes = Vec::new();
-        for (number, original) in originals.iter().enumerate() {
-            let path = &original.path;
-            let root = Entry::open_root(path).at(path)?;
-            let file_system = FileSystem::of(&root).at(path)?;
-            file_system.check_local(path)?;
-            let mut source = Source::new(number, original.clone(), &root, file_system);
-            source.mark_number = read_mark(&root).ok().flatten().map(|mark| mark.number);
-            self.number = self.number.max(source.mark_number.filter(|it| *it <= MAX_ADOPTED_NUMBER).unwrap_or(0));
-            sizes.push(measure(&root, path, |_| self.progress.advance(0))?);
-            self.sources.push(source);
-        }
-        self.measured.0 = sizes.iter().sum();
-        self.progress.total.store(self.measured.0, Ordering::Relaxed);
-        self.block_size = choose_block_size(self.measured.0);
-        let Reply::Ready(number) = self.read_reply()? else { return Err(CopyError::Protocol) };
-        self.number = self.number.max(number);
-        for (number, bytes) in sizes.into_iter().enumerate() {
-            self.channel.queue(&Command::Select(number as u32), &[]);
-            self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
-            self.sources[number].abilities = self.read_list(number)?;
-        }
-        if self.sources.iter().any(|source| source.abilities.takes_tails) {
-            self.channel.queue(&Command::TailObstacle(None), &[]);
-        }
-        self.check_marks()
-    }
-
-    fn read_list(&mut self, root: usize) -> Result<Abilities, CopyError> {
-        let mut blocks = Vec::new();
-        loop {
-            self.progress.advance(0)?;
-            match self.read_reply()? {
-                Reply::Blocks(more) => blocks.extend(more),
-                Reply::Has(path, shape, attributes) => {
-                    let content = Content::of(std::mem::take(&mut blocks));
-                    let copied = Copied { content, ..Copied::new(shape, attributes) };
-                    self.sources[root].index.insert(&PathBuf::from(path), copied);
-                }
-                Reply::Done => return Ok(Abilities::decode(&blocks)),
-                _ => return Err(CopyError::Protocol),
-            }
-        }
-    }
-
     fn read_reply(&mut self) -> Result<Reply, CopyError> {
         let reply = self.channel.read_reply();
         self.replied_at = Instant::now();
@@ -509,6 +466,10 @@ impl Sender {
     /// too. It also tells of a root that is gone, because the last cuts may be from the middle of its deletion.
     fn give_up(&mut self, error: CopyError) -> CopyError {
         if matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_)) {
+            // The next stream has to compare everything.
+            if let Some(Err(error)) = self.resume_log.as_mut().map(ResumeLog::delete) {
+                tracing::warn!(%error, "cannot have a wrong copy repaired");
+            }
             let _is_told = self.channel.call(&Command::Suspect);
         } else if let Some(gone) = self.sources.iter().find_map(|source| source.open().err()) {
             let _is_told = self.channel.call(&Command::Fail(gone.to_string()));

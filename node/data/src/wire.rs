@@ -20,11 +20,13 @@ use crate::tree::Entry;
 
 /// The longest message. The extended attributes of one file are the largest part of any.
 const MAX_MESSAGE: usize = 1 << 20;
+/// The most hashes in one message.
+pub(crate) const HASHES_PER_MESSAGE: usize = 1_024;
 /// The bytes that are written to a stream at once.
 const CHUNK: usize = 256 * 1024;
 
 /// A path below a root, which need not be UTF-8. The empty path is the root.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct WirePath(Vec<u8>);
 
 impl From<&Path> for WirePath {
@@ -116,6 +118,10 @@ pub(crate) enum Command {
     Rename { from: WirePath, to: WirePath },
     /// Says whom the sender has lately frozen, and why. Needs [`Abilities::takes_freeze_causes`].
     FreezeCause(Option<String>),
+    /// Names files by their [`digest_known`], which the next `List` need not read if the last cut has this token.
+    Known { token: u64, digests: Vec<u64> },
+    /// Gives the cuts of this stream a token. Like `Known`, it needs [`Abilities::resumes`].
+    Token(u64),
 }
 
 /// The commands that a receiver takes for a root, beyond those of version 0.3.0.
@@ -126,18 +132,32 @@ pub(crate) struct Abilities {
     pub(crate) takes_tails: bool,
     pub(crate) takes_renames: bool,
     pub(crate) takes_freeze_causes: bool,
+    pub(crate) resumes: bool,
 }
 
 impl Abilities {
+    /// Asks for [`Self::resumes`] before the first list. The answer is [`Reply::Done`]. No check asks for an empty
+    /// range, and a receiver of 0.4.0 describes the root instead.
+    pub(crate) fn ask_to_resume() -> Command {
+        Command::Describe { path: WirePath::default(), blocks: 0..0, block_size: MAX_BLOCK }
+    }
+
     pub(crate) fn encode(self) -> Reply {
-        let index =
-            u32::from(self.takes_tails) | u32::from(self.takes_renames) << 1 | u32::from(self.takes_freeze_causes) << 2;
+        let index = u32::from(self.takes_tails)
+            | u32::from(self.takes_renames) << 1
+            | u32::from(self.takes_freeze_causes) << 2
+            | u32::from(self.resumes) << 3;
         Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
     }
 
     pub(crate) fn decode(blocks: &[Block]) -> Self {
         let bits = blocks.first().map_or(0, |block| block.index);
-        Self { takes_tails: bits & 1 != 0, takes_renames: bits & 2 != 0, takes_freeze_causes: bits & 4 != 0 }
+        Self {
+            takes_tails: bits & 1 != 0,
+            takes_renames: bits & 2 != 0,
+            takes_freeze_causes: bits & 4 != 0,
+            resumes: bits & 8 != 0,
+        }
     }
 }
 
@@ -193,6 +213,11 @@ pub(crate) fn digest_names<'a>(names: impl Iterator<Item = &'a OsStr>) -> u64 {
     names.fold(0, |digest, name| mix(digest, hash64(name.as_bytes())))
 }
 
+/// Identifies a file of a copy by its path and the digest of its attributes.
+pub(crate) fn digest_known(path: &Path, attributes: u64) -> u64 {
+    mix(hash64(path.as_os_str().as_bytes()), attributes)
+}
+
 /// A message of the receiver.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
@@ -218,6 +243,8 @@ pub(crate) enum Reply {
         why: String,
         is_full: bool,
     },
+    /// The copy has this file, which [`Command::Known`] has named.
+    HasKnown(WirePath),
 }
 
 /// Appends a message, with its length in front.

@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
+use dunlin_gossip::hash::mix;
 use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
 use super::deletions::Counts;
 use super::journal::{JournalWriter, Record};
+use super::ledger::Ledger;
 use super::rehearsal::Rehearsal;
 use super::tally::Tally;
 use super::{CopiedRoot, Cut, GroupCopy, Member, lock};
@@ -23,10 +25,13 @@ use crate::error::{AtPath as _, CopyError};
 use crate::packing::Unpacker;
 use crate::staging::{Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
-use crate::wire::{Abilities, Channel, Command, Commit, Description, Reply, Shape, read_frame, read_payload};
+use crate::wire::{
+    Abilities, Channel, Command, Commit, Description, HASHES_PER_MESSAGE, Reply, Shape, digest_known, read_frame,
+    read_payload,
+};
 
-/// The most hashes in one reply.
-const HASHES_PER_REPLY: usize = 1_024;
+/// The most known files of a root. Further ones are read.
+const MAX_KNOWN: usize = 64 << 20;
 /// The free space is checked again after this many commands, each of which writes a block at most.
 const COMMANDS_PER_CHECK: u64 = 256;
 /// The copy is synced and the journal emptied once the journal is this long or this old.
@@ -44,6 +49,11 @@ struct Unapplied {
 fn list_devices(roots: &[CopiedRoot]) -> Vec<(&Path, Option<u64>)> {
     let places = roots.iter().filter(|root| root.name.is_folder()).map(|root| Path::new(&root.name.0));
     places.map(|place| (place, find_device(place))).collect()
+}
+
+/// Makes a token void at the next boot, because a crash can damage a copy.
+fn bind_to_boot(token: u64) -> Option<u64> {
+    crate::identify_boot().ok().map(|boot| mix(boot, token))
 }
 
 pub(super) struct Receiver<'a> {
@@ -75,6 +85,9 @@ pub(super) struct Receiver<'a> {
     /// The number of the last cut of this stream.
     number: Option<u64>,
     replied_at: Wall,
+    /// The files that the next list need not read.
+    known: Vec<u64>,
+    token: Option<u64>,
 }
 
 impl<'a> Receiver<'a> {
@@ -110,6 +123,8 @@ impl<'a> Receiver<'a> {
             has_barrier: false,
             number: None,
             replied_at: crate::now(),
+            known: Vec::new(),
+            token: None,
         })
     }
 
@@ -134,6 +149,9 @@ impl<'a> Receiver<'a> {
             match command {
                 Command::Select(root) if (root as usize) < self.roots.len() => self.selected = root as usize,
                 Command::List { bytes, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => self.list(bytes, size)?,
+                Command::Known { token, digests } => self.add_known(token, digests),
+                Command::Token(token) => self.token = bind_to_boot(token),
+                Command::Describe { blocks, .. } if blocks.is_empty() => self.reply(&Reply::Done)?,
                 Command::Describe { path, blocks, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => {
                     self.describe(&PathBuf::from(path), &blocks, size)?;
                 }
@@ -288,6 +306,11 @@ impl<'a> Receiver<'a> {
             *lock(&self.copy.tail_obstacle) = Some("its home runs an older version".to_owned());
         }
 
+        // No stream may change the copy under the token of another. The journal has no cut yet.
+        if self.number.is_none() && lock(&self.copy.ledger).token != self.token {
+            let ledger = lock(&self.copy.ledger).clone();
+            self.copy.replace_ledger(Ledger { token: self.token, ..ledger })?;
+        }
         if self.number != Some(number) {
             let checked_at = self.copy.cut().filter(|_| !is_checked).map_or(at, |last| last.checked_at);
             self.store_cut(Cut { number, changed_at: at, at, checked_at, bytes, members })?;
@@ -330,8 +353,16 @@ impl<'a> Receiver<'a> {
         self.reply(&Reply::Described(described.at(&label(self.staging(), path))?))
     }
 
-    /// Tells the sender what the copy has. It reads all of it, because the host may have crashed since it was written.
+    fn add_known(&mut self, token: u64, digests: Vec<u64>) {
+        let is_resumed = bind_to_boot(token).is_some_and(|token| lock(&self.copy.ledger).token == Some(token));
+        if is_resumed && self.is_whole[self.selected] && self.known.len() < MAX_KNOWN {
+            self.known.extend(digests);
+        }
+    }
+
+    /// Tells the sender what the copy has. It reads each file that the sender does not know.
     fn list(&mut self, wanted: u64, block_size: u64) -> Result<(), CopyError> {
+        self.known.sort_unstable();
         let mut present = 0;
         let mut linked = BTreeSet::new();
         let mut takes_renames = true;
@@ -347,25 +378,32 @@ impl<'a> Receiver<'a> {
                 self.list_entry(path, entry, block_size)
             })?;
         }
+        self.known = Vec::new();
         self.staging().check_room(wanted.saturating_sub(present))?;
-        self.channel.queue(&Abilities { takes_tails: true, takes_renames, takes_freeze_causes: true }.encode(), &[]);
+        self.channel.queue(
+            &Abilities { takes_tails: true, takes_renames, takes_freeze_causes: true, resumes: true }.encode(),
+            &[],
+        );
         self.reply(&Reply::Done)
     }
 
     fn list_entry(&mut self, path: &Path, entry: &Entry, block_size: u64) -> Result<(), CopyError> {
         let label = label(self.staging(), path);
+        let attributes = Attributes::read(entry).at(&label)?.digest(entry);
         if entry.metadata.is_file() {
+            if self.known.binary_search(&digest_known(path, attributes)).is_ok() {
+                return self.channel.send(&Reply::HasKnown(path.into()), &[]);
+            }
             let mut hashes = Vec::new();
             let mut blocks = Blocks::open(entry, block_size).at(&label)?;
             while let Some((block, _)) = blocks.next_hashed().at(&label)? {
                 hashes.push(block);
-                if hashes.len() == HASHES_PER_REPLY {
+                if hashes.len() == HASHES_PER_MESSAGE {
                     self.channel.send_now(&Reply::Blocks(std::mem::take(&mut hashes)))?;
                 }
             }
             self.channel.queue(&Reply::Blocks(hashes), &[]);
         }
-        let attributes = Attributes::read(entry).at(&label)?.digest(entry);
         self.channel.send(&Reply::Has(path.into(), Shape::of(&entry.metadata), attributes), &[])
     }
 }

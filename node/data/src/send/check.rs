@@ -5,15 +5,17 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::Sender;
+use serde::{Deserialize, Serialize};
+
 use super::index::{Copied, inode_of};
 use super::source::{Source, Special};
+use super::{Sender, read_clock};
 use crate::attributes::Attributes;
 use crate::blocks::Block;
 use crate::error::{AtPath as _, CopyError};
-use crate::wire::{Command, Description, Reply, Shape, digest_names};
+use crate::wire::{Command, Description, Reply, Shape, WirePath, digest_names};
 
 /// The most entries and bytes of one slice. With a slice every 5 s, that is 5 million files or 2 TB a week.
 const SLICE_ENTRIES: usize = 64;
@@ -25,29 +27,30 @@ const WRITTEN_PAUSE: Duration = Duration::from_secs(30 * 60);
 const ALL_PAUSE: Duration = Duration::from_secs(3 * 24 * 3_600);
 
 /// The place where a pass continues.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Cursor {
     root: usize,
-    path: PathBuf,
+    path: WirePath,
     block: u32,
 }
 
 /// A pass over the entries, or the pause before it.
-#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Pass {
     covers_all: bool,
-    due: Instant,
+    /// The time since the boot at which it begins.
+    due: Duration,
     cursor: Cursor,
 }
 
 impl Pass {
     pub(super) fn later(covers_all: bool) -> Self {
         let pause = if covers_all { ALL_PAUSE } else { WRITTEN_PAUSE };
-        Self { covers_all, due: Instant::now() + pause, cursor: Cursor::default() }
+        Self { covers_all, due: read_clock(libc::CLOCK_BOOTTIME) + pause, cursor: Cursor::default() }
     }
 
     pub(super) fn now(covers_all: bool) -> Self {
-        Self { due: Instant::now(), ..Self::later(covers_all) }
+        Self { due: read_clock(libc::CLOCK_BOOTTIME), ..Self::later(covers_all) }
     }
 
     /// Takes the next entries, up to `room` blocks. The cursor is then beyond the roots if the pass has ended.
@@ -60,6 +63,7 @@ impl Pass {
             && let Some(source) = sources.get_mut(self.cursor.root)
         {
             let Cursor { root, path, block } = self.cursor.clone();
+            let path = PathBuf::from(path);
             let is_content = !source.is_further_name(&path);
             if let Some(copied) = source.index.get_mut(&path).filter(|it| is_content && (block > 0 || is_wanted(it))) {
                 copied.is_unchecked &= block > 0;
@@ -78,7 +82,7 @@ impl Pass {
                 }
             }
             self.cursor = match source.index.next_after(&path, is_wanted) {
-                Some(path) => Cursor { root, path, block: 0 },
+                Some(path) => Cursor { root, path: path.as_path().into(), block: 0 },
                 None => Cursor { root: root + 1, ..Cursor::default() },
             };
         }
@@ -149,7 +153,7 @@ impl Sender {
     pub fn check_some(&mut self) -> Result<bool, CopyError> {
         let mut has_progressed = false;
         for which in 0..self.passes.len() {
-            if self.is_committed && self.passes[which].due <= Instant::now() {
+            if self.is_committed && self.passes[which].due <= read_clock(libc::CLOCK_BOOTTIME) {
                 has_progressed |= self.check_slice(which).map_err(|error| self.give_up(error))?;
             }
         }

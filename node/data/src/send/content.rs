@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::clones::start_writeback;
 use super::index::{Content, Inode, inode_of};
 use super::open_files::Access;
+use super::resume::Waits;
 use super::round::{Pace, Round};
 use super::source::Source;
 use super::watcher::Hint;
@@ -368,6 +369,8 @@ impl Source {
         if let Some(last) = blocks.last_mut().filter(|last| !is_complete && last.index + 1 == count) {
             last.hash = Block::UNKNOWN;
         }
+        let has_changed = update.open.is_none() || copied.stamp != stamp;
+        let is_new = copied.stamp == 0;
         let is_proven = copied.is_settled && copied.stamp == stamp && !copied.rests_on_events;
         copied.rests_on_events = ranges != [ALL] && !is_proven;
         copied.content = Content::of(blocks);
@@ -375,6 +378,18 @@ impl Source {
         copied.stamp = stamp;
         let is_unproven = self.followed.get(path).is_some_and(Followed::is_in_doubt);
         copied.is_settled = is_settled && is_complete && !is_unproven;
+
+        if has_changed {
+            if copied.waits == Waits::LOGGED {
+                round.revoke(self.number, path)?;
+            }
+            copied.waits = Waits::choose(copied, is_new);
+        }
+        if let Some(log) = round.resume_log {
+            let is_ready = copied.is_settled || !round.open_files.access.contains_key(&inode);
+            log.has_waiting |= is_ready && copied.waits != Waits::LOGGED;
+        }
+
         if !is_complete {
             // The label of a root that is a file ends with a slash.
             self.unfinished = (size > TOO_LARGE_TO_FREEZE).then(|| label.components().collect());

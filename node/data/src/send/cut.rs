@@ -135,6 +135,7 @@ impl Sender {
             self.commit(moment)?;
         }
         self.log_cut();
+        self.update_log(moment)?;
         Ok(CutOutcome { history_error: self.history_error.clone(), ..outcome })
     }
 

@@ -1,4 +1,4 @@
-//! The sender's record of what the copy of one root holds. It takes about 90 bytes for a small file.
+//! The sender's record of what the copy of one root holds. It takes about 100 bytes for a small file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use dunlin_gossip::hash::mix;
 
+use super::resume::Waits;
 use crate::blocks::Block;
 use crate::manifest::digest_entry;
 use crate::tree::{Identity, remove_below, rename_below};
@@ -49,7 +50,7 @@ impl Content {
         }
     }
 
-    fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         match self {
             Self::Empty => 0,
             Self::First(_) => 1,
@@ -75,7 +76,7 @@ pub(super) struct Copied {
     /// The digest of its attributes.
     pub(super) attributes: u64,
     pub(super) content: Content,
-    /// The original when it was last read. Only [`Index::set_inode`] may change it.
+    /// The original when it was last read. After a search, only [`Index::set_inode`] may change it.
     pub(super) inode: Inode,
     pub(super) stamp: u64,
     /// True if any later write to the original would change its stamp.
@@ -84,6 +85,7 @@ pub(super) struct Copied {
     pub(super) rests_on_events: bool,
     /// True if it has been written since its last check.
     pub(super) is_unchecked: bool,
+    pub(super) waits: Waits,
 }
 
 impl Copied {
@@ -97,6 +99,7 @@ impl Copied {
             is_settled: false,
             rests_on_events: false,
             is_unchecked: false,
+            waits: Waits::ONE,
         }
     }
 
@@ -184,6 +187,16 @@ impl Index {
         self.get(path).map(|copied| (path.to_owned(), copied)).into_iter().chain(below)
     }
 
+    /// All entries, each with its folder and its name. Both are empty for the root.
+    pub(super) fn list_mut(&mut self) -> impl Iterator<Item = (&Path, &OsStr, &mut Copied)> {
+        let root = self.root.iter_mut().map(|copied| (Path::new(""), OsStr::new(""), copied));
+        root.chain(
+            self.folders.iter_mut().flat_map(|(folder, entries)| {
+                entries.iter_mut().map(|(name, copied)| (folder.as_path(), &**name, copied))
+            }),
+        )
+    }
+
     /// The number of entries and blocks at and below a path.
     pub(super) fn weigh(&self, path: &Path) -> u64 {
         self.list_below(path).map(|(_, copied)| 1 + copied.content.count()).sum()
@@ -208,6 +221,11 @@ impl Index {
             rename_below(&mut self.folders, from, to);
             self.insert(to, folder);
             self.found.clear();
+            // The log has its files only under their old paths.
+            let moved = self.folders.range_mut(to.to_owned()..).take_while(|(folder, _)| folder.starts_with(to));
+            for copied in moved.flat_map(|(_, entries)| entries.values_mut()) {
+                copied.waits = Waits::ONE;
+            }
         }
     }
 

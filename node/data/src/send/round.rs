@@ -8,6 +8,7 @@ use super::Progress;
 use super::index::{Inode, inode_of};
 use super::open_files::{Access, OpenFiles};
 use super::recorder::Recorder;
+use super::resume::ResumeLog;
 use super::source::Source;
 use super::watcher::{Events, Hint, Watcher};
 use crate::error::CopyError;
@@ -50,6 +51,7 @@ pub(super) struct Round<'a> {
     pub(super) channel: &'a mut Channel,
     pub(super) watcher: &'a mut Option<Watcher>,
     pub(super) recorder: &'a mut Option<Recorder>,
+    pub(super) resume_log: &'a mut Option<ResumeLog>,
     pub(super) progress: &'a Progress,
     /// The bytes of changes that were sent since the last cut.
     pub(super) backlog: &'a mut u64,
@@ -96,6 +98,11 @@ impl Round<'_> {
             return self.channel.send(&Command::WritePacked { offset, length: packed.len() as u32, size }, packed);
         }
         self.channel.send(command, payload)
+    }
+
+    /// Keeps the next stream from trusting the copies at and below a path.
+    pub(super) fn revoke(&mut self, root: usize, path: &Path) -> Result<(), CopyError> {
+        self.resume_log.as_mut().map_or(Ok(()), |log| log.revoke(root, path))
     }
 
     /// True if the hold has to end.

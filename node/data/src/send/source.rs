@@ -17,6 +17,7 @@ use super::Original;
 use super::clones::Cloner;
 use super::content::{FileState, Followed};
 use super::index::{Copied, Index, Inode, inode_of};
+use super::resume::Waits;
 use super::round::{Pace, Round};
 use super::watcher::Hint;
 use crate::attributes::Attributes;
@@ -258,6 +259,7 @@ impl Source {
     /// Renames a folder of the copy. The caller must then compare all below it, because its events are lost.
     fn rename(&mut self, round: &mut Round<'_>, root: &Entry, from: &Path, to: &Path) -> Result<(), CopyError> {
         round.send(self.number, &Command::Rename { from: from.into(), to: to.into() }, &[])?;
+        round.revoke(self.number, from)?;
         round.forget(self.number, from);
         self.index.rename(from, to);
         if let Some(recorder) = round.recorder {
@@ -461,6 +463,9 @@ impl Source {
 
     /// Removes an entry of the copy and all below it, if it is there.
     fn remove(&mut self, round: &mut Round<'_>, root: &Entry, path: &Path) -> Result<(), CopyError> {
+        if self.index.get(path).is_some_and(|copied| copied.shape == Shape::Folder || copied.waits == Waits::LOGGED) {
+            round.revoke(self.number, path)?;
+        }
         let is_unsent = self.unsent_links.contains_key(path);
         if self.index.remove(path) && !is_unsent {
             round.send(self.number, &Command::Remove(path.into()), &[])?;

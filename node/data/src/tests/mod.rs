@@ -12,6 +12,7 @@ mod limited_hosts;
 mod manifests;
 mod marks;
 pub(crate) mod model;
+mod resuming;
 mod tails;
 
 use std::collections::BTreeMap;
@@ -116,6 +117,8 @@ pub(crate) struct Hosts {
     suffixes: &'static [&'static str],
     /// False if the roots of the next stream have no history.
     pub(crate) is_protected: bool,
+    /// True if the next stream keeps a log, and resumes that of the last one.
+    resumes: bool,
     pub(crate) group_copy: Arc<GroupCopy>,
     sent: Arc<AtomicU64>,
     progress: Arc<Progress>,
@@ -133,6 +136,7 @@ impl Hosts {
             folder,
             suffixes: &[""],
             is_protected: true,
+            resumes: false,
             group_copy,
             sent: Arc::default(),
             progress: Arc::default(),
@@ -194,7 +198,8 @@ impl Hosts {
             owed_mark: Some(self.path(&format!("marked/owed/data{suffix}"))),
         };
         let originals: Vec<Original> = self.suffixes.iter().map(original).collect();
-        let mut sender = Sender::start(&originals, channel, Box::new(writers), Arc::clone(&self.progress))?;
+        let log = self.resumes.then(|| self.path("log"));
+        let mut sender = Sender::start(&originals, log, channel, Box::new(writers), Arc::clone(&self.progress))?;
         sender.settling = SETTLING;
         sender.quiet = Duration::ZERO;
         sender.renames_from = 0;

@@ -290,10 +290,11 @@ impl Feed {
         let trusts_write_events = transfer.trusts_write_events;
         let copy_pause = transfer.copy_pause;
         let manifest = self.copier.plan_manifest(transfer, self.standby.id);
+        let resume_log = self.copier.locate_resume_log(self.group);
         let wants_tail = self.watch_level();
         let (news, mut arriving) = unbounded_channel();
         let cutting = link.run(move |channel| {
-            let mut sender = Sender::start(&originals, channel, writers, progress)?;
+            let mut sender = Sender::start(&originals, Some(resume_log), channel, writers, progress)?;
             sender.keep_manifest(manifest);
             if !trusts_write_events {
                 sender.distrust_write_events();

@@ -197,7 +197,7 @@ impl Attempt {
         let (caught_up, has_caught_up) = oneshot::channel();
         let (finish, may_finish) = mpsc::channel();
         let copy = link.run(move |channel| {
-            let mut sender = Sender::start(&originals, channel, writers, Arc::clone(&progress))?;
+            let mut sender = Sender::start(&originals, None, channel, writers, Arc::clone(&progress))?;
             sender.keep_manifest(manifest);
             // Write events prove themselves only in a cut.
             if !(makes_cuts && trusts_write_events) {

@@ -21,6 +21,10 @@ impl Copier {
         self.folder.with_file_name(MANIFESTS).join(group.to_string())
     }
 
+    pub(super) fn locate_resume_log(&self, group: GroupId) -> PathBuf {
+        self.locate_manifest(group).with_extension("resume")
+    }
+
     pub(super) fn plan_manifest(&self, transfer: &Transfer, receiver: NodeId) -> Manifest {
         Manifest { path: self.locate_manifest(transfer.group), receiver, roots: transfer.roots.clone() }
     }
@@ -28,6 +32,7 @@ impl Copier {
     pub(super) async fn delete_unused_manifests(&self) {
         for group in list_groups_in(&self.folder.with_file_name(MANIFESTS)).await {
             if self.ask(move |agent| agent.node.view().knows_group(group)).await == Ok(false) {
+                let _had_none = tokio::fs::remove_file(self.locate_resume_log(group)).await;
                 let _is_tried_again = tokio::fs::remove_file(self.locate_manifest(group)).await;
             }
         }
