@@ -34,10 +34,25 @@ install_from_conda() { # program [package]
   PATH=$prefix/path:$PATH
 }
 
+# Debian 12 has only version 1.
+install_docker_compose() {
+  install_from_conda docker-compose
+  DUNLIN_DOCKER_COMPOSE=$(command -v docker-compose)
+  export DUNLIN_DOCKER_COMPOSE
+}
+
 # The tests and tools that drive real hosts mostly wait, so they come from the debug build.
 run_tool() { build_programs && "target/debug/$1" "${@:2}"; }
 test_on_hosts() {
   RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) + 1))} cargo test --workspace --locked --test end_to_end -- "$@"
+}
+
+# The tests run one at a time, because a takeover loses more on a machine that another test keeps busy.
+test_twin() { # filter...
+  prepare_hosts
+  export DUNLIN_MARIADB_IMAGE=$PWD/target/debian-mariadb.tar
+  .ci/debian-apps "$DUNLIN_MARIADB_IMAGE" mariadb
+  RUST_TEST_THREADS=1 test_on_hosts --ignored --nocapture "$@"
 }
 
 test_upgrade_from() { # commit
@@ -117,8 +132,17 @@ step_data() {
   install_from_conda rclone
   install_from_conda minio minio-server
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" \
-    --skip storage::versions:: --skip storage::corpus:: --skip storage::brokers::
+    --skip storage::versions:: --skip storage::corpus:: --skip storage::brokers:: --skip storage::twin::
 }
+
+# A project with real databases fares as under Docker Compose, with a standby and with failover
+step_twin() {
+  install_docker_compose
+  test_twin storage::twin:: --skip figures::
+}
+
+# Copies interrupt no call on ext4, XFS and Btrfs; MariaDB 11.8 keeps its rows in power cuts
+step_twin-figures() { test_twin storage::twin::figures::; }
 
 # RabbitMQ and Mosquitto fail over with their messages
 step_brokers() {
@@ -154,9 +178,7 @@ step_routes() {
 # Each ignored test on real processes that no other step runs, such as the one with Docker Compose itself
 step_other-tests() {
   prepare_hosts
-  install_from_conda docker-compose
-  DUNLIN_DOCKER_COMPOSE=$(command -v docker-compose)
-  export DUNLIN_DOCKER_COMPOSE
+  install_docker_compose
 
   local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}")
   test_on_hosts --ignored "${elsewhere[@]/#/--skip=}"

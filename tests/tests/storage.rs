@@ -17,6 +17,7 @@ mod spare_images;
 mod standby;
 mod support;
 mod times;
+mod twin;
 mod updates;
 mod uplink;
 mod versions;

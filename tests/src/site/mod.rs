@@ -256,10 +256,15 @@ impl Site {
 
     /// Boots a host that is off, with the same disk and a new boot id. Starts its engine, then its agent.
     pub fn boot(&mut self, n: usize) {
+        self.boot_without_agent(n);
+        self.hosts[n].start_agent();
+    }
+
+    /// Boots a host that is off and belongs to no cluster, and starts its engine.
+    pub fn boot_without_agent(&mut self, n: usize) {
         self.hosts[n].power_on(self.root.path());
         self.connect(&self.hosts[n]);
         self.hosts[n].start_engine();
-        self.hosts[n].start_agent();
     }
 }
 

@@ -1,0 +1,110 @@
+//! The differences from Compose that dunlin may have. Each is a choice of design that the manual states. A fault does
+//! not belong here, and an entry covers no more than its reason explains.
+
+use std::collections::BTreeSet;
+
+use super::Difference;
+use super::events::Event;
+use super::project::SQLITE_FILE;
+use super::reports::LOST_LAST;
+use super::side::Runner;
+
+struct Allowed {
+    /// The bold words of its item under "What differs from Compose".
+    manual: &'static str,
+    reason: &'static str,
+    covers: fn(&Difference) -> bool,
+}
+
+const ALLOWED: &[Allowed] = &[
+    Allowed {
+        manual: "Every restart creates a new container",
+        reason: "a replica starts in the same way on each host",
+        covers: |difference| difference.aspect == "container" && difference.only_dunlin == ["new"],
+    },
+    Allowed {
+        manual: "A container has more variables",
+        reason: "a replica learns from them where it runs",
+        covers: |difference| {
+            let name = difference.aspect.strip_prefix("variable ").unwrap_or_default();
+            let is_added = name.starts_with("DUNLIN_") || name.starts_with("PORT_") || name == "PORT";
+            is_added && difference.only_compose.is_empty()
+        },
+    },
+    Allowed {
+        manual: "A container with data keeps its hostname",
+        reason: "servers find their files by it, also in a new container",
+        covers: |difference| difference.aspect == "hostname" && difference.only_dunlin == ["as before"],
+    },
+    Allowed {
+        manual: "The network spans hosts.",
+        reason: "the tunnel needs room in each packet, and the engine knows only the names on its own host",
+        covers: |difference| match &*difference.aspect {
+            "/sys/class/net/eth0/mtu" => difference.only_dunlin == ["1280"],
+            aspect => aspect == "/etc/resolv.conf",
+        },
+    },
+    Allowed {
+        manual: "A copy can throttle busy containers",
+        reason: "a copy needs a moment without writes, and a quota interrupts no call",
+        covers: |difference| difference.aspect == "other CPU quota" && difference.only_dunlin == ["for a moment"],
+    },
+    Allowed {
+        manual: "A copy marks its volume or folder",
+        reason: "only a mark on the data itself shows that it has returned from a snapshot",
+        covers: |difference| {
+            let is_marked = match &*difference.aspect {
+                "foreign change of /busy/" => true,
+                "foreign change of /idle/" => difference.event.starts_services(),
+                _ => false,
+            };
+            is_marked && difference.only_dunlin == ["attributes"]
+        },
+    },
+    Allowed {
+        manual: "SQLite that is mounted as a single file can lose rows on another host",
+        reason: "its journal lies outside of all data, and the deploy has warned of that",
+        covers: |difference| {
+            let is_loss = difference.service == SQLITE_FILE.name && difference.aspect == "rows";
+            is_loss && is_takeover(difference) && difference.deploy_output.contains("SQLite's journal")
+        },
+    },
+    Allowed {
+        manual: "A takeover can lack the last writes",
+        reason: "the application does not wait for the standby",
+        covers: |difference| is_takeover(difference) && difference.only_dunlin == [LOST_LAST],
+    },
+];
+
+/// The items of the manual that none of the twin's events brings about. They excuse no difference.
+const NOT_EXERCISED: &[&str] = &[
+    "The deploy does not find Compose's anonymous volumes",
+    "A service that exits is restarted",
+    "A container that stays unhealthy is restarted",
+    "An edit to a mounted file arrives with the next deploy.",
+    "Each deploy [follows the tags](update-images.md)",
+    "A service with data waits while its home is down",
+    "An `external` network that exists in Docker is not joined.",
+    "`docker compose VERB` becomes [`dunlin compose VERB`](compose-commands.md).",
+];
+
+fn is_takeover(difference: &Difference) -> bool {
+    difference.runner == Runner::Failover && difference.event == Event::PowerCut
+}
+
+/// The reason why a difference is allowed, or `None` for a fault.
+pub(super) fn find_reason(difference: &Difference) -> Option<&'static str> {
+    ALLOWED.iter().find(|allowed| (allowed.covers)(difference)).map(|allowed| allowed.reason)
+}
+
+#[test]
+fn manual_lists_exactly_the_known_differences() {
+    let page = include_str!("../../../../docs/src/howto/from-compose.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("What differs from Compose")).unwrap();
+    let items = section.split("\n- ").skip(1);
+    let stated: BTreeSet<&str> = items.map(|item| item.split("**").nth(1).unwrap_or(item)).collect();
+
+    let known = ALLOWED.iter().map(|allowed| allowed.manual).chain(NOT_EXERCISED.iter().copied()).collect();
+    let unmatched: Vec<_> = stated.symmetric_difference(&known).collect();
+    assert!(unmatched.is_empty(), "only in from-compose.md, or only in {}: {unmatched:#?}", file!());
+}

@@ -1,0 +1,164 @@
+//! Collects what the services of one side report.
+//!
+//! Each start of a service connects to the laptop, and sends its name as the first line. So a report survives a power
+//! cut exactly if an answer to a client would. The test sends `busy` or `calm` to set the pace of the writes.
+//!
+//! | further line | means |
+//! |---|---|
+//! | `found: N` | at its start, the service has the rows up to N |
+//! | `row: N` | it has stored row N durably |
+//! | `ASPECT: VALUE` | anything else that it has seen; the twin compares the values, but not their order or number |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
+use std::os::fd::AsRawFd as _;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use dunlin_tests::site::Machine;
+use nix::sys::socket;
+
+/// The values of the aspect `rows`, which compares what a start has found with what was acknowledged before.
+pub(super) const ALL_KEPT: &str = "all are kept";
+pub(super) const LOST_LAST: &str = "those of the last moment are lost";
+pub(super) const LOST_OLDER: &str = "older ones are lost";
+/// Well below the second between two copies, so that a takeover which has only the last copy loses more.
+pub(super) const LAST_MOMENT: Duration = Duration::from_millis(250);
+
+/// The values of each aspect, by service and aspect.
+pub(super) type Observations = BTreeMap<(String, String), BTreeSet<String>>;
+
+/// The life of a service from one start.
+struct Run {
+    service: String,
+    host: IpAddr,
+    connection: TcpStream,
+    found: Option<u64>,
+    /// Each acknowledged row, with its time of arrival.
+    rows: Vec<(u64, Instant)>,
+    /// The aspects and values that the test has not taken yet.
+    seen: Vec<(String, String)>,
+    is_start_taken: bool,
+}
+
+impl Run {
+    fn judge_loss(&self, found_by_next: u64) -> &'static str {
+        if self.found > Some(found_by_next) {
+            return LOST_OLDER;
+        }
+        match self.rows.iter().find(|(row, _)| *row > found_by_next).zip(self.rows.last()) {
+            None => ALL_KEPT,
+            Some(((_, first_lost), (_, last))) if *last - *first_lost < LAST_MOMENT => LOST_LAST,
+            Some(_) => LOST_OLDER,
+        }
+    }
+}
+
+pub(super) struct Reports {
+    listener: TcpListener,
+    runs: Arc<Mutex<Vec<Run>>>,
+}
+
+impl Reports {
+    pub(super) fn listen(laptop: &Machine) -> Self {
+        let listener = laptop.within(|| TcpListener::bind((laptop.address, 9000))).unwrap();
+        let runs = Arc::default();
+        let reports = Self { listener: listener.try_clone().unwrap(), runs: Arc::clone(&runs) };
+        std::thread::spawn(move || {
+            while let Ok((connection, peer)) = listener.accept() {
+                let runs = Arc::clone(&runs);
+                std::thread::spawn(move || record_run(connection, peer.ip(), &runs));
+            }
+        });
+        reports
+    }
+
+    /// The number of starts of all services so far.
+    pub(super) fn count_starts(&self) -> usize {
+        self.runs.lock().unwrap().len()
+    }
+
+    /// The rows that a service's newest run has acknowledged since a time. A run among the `old_starts` has none.
+    pub(super) fn count_rows(&self, service: &str, old_starts: usize, since: Instant) -> usize {
+        let runs = self.runs.lock().unwrap();
+        let newest = runs[old_starts..].iter().rfind(|run| run.service == service);
+        newest.map_or(0, |run| run.rows.iter().rev().take_while(|(_, arrival)| *arrival > since).count())
+    }
+
+    /// The number of lines with this aspect that the test has not taken yet.
+    pub(super) fn count_lines(&self, wanted: &str) -> usize {
+        self.runs.lock().unwrap().iter().flat_map(|run| &run.seen).filter(|(aspect, _)| aspect == wanted).count()
+    }
+
+    pub(super) fn find_host_of_last_start(&self) -> IpAddr {
+        self.runs.lock().unwrap().last().expect("a service has started").host
+    }
+
+    pub(super) fn set_busy(&self, is_busy: bool) {
+        for run in self.runs.lock().unwrap().iter_mut() {
+            let _may_have_ended = run.connection.write_all(if is_busy { b"busy\n" } else { b"calm\n" });
+        }
+    }
+
+    /// Returns all that was reported since the last call, with the aspects `starts` and `rows`.
+    pub(super) fn take_observations(&self) -> Observations {
+        let mut runs = self.runs.lock().unwrap();
+        let mut observations = Observations::new();
+        let mut add = |service: &str, aspect: &str, value: &str| {
+            observations.entry((service.to_owned(), aspect.to_owned())).or_default().insert(value.to_owned());
+        };
+
+        let mut starts = BTreeMap::<&str, u32>::new();
+        for (index, run) in runs.iter().enumerate().filter(|(_, run)| !run.is_start_taken) {
+            *starts.entry(&run.service).or_default() += 1;
+            let previous = runs[..index].iter().rfind(|other| other.service == run.service && other.found.is_some());
+            if let Some((previous, found)) = previous.zip(run.found) {
+                add(&run.service, "rows", previous.judge_loss(found));
+            }
+        }
+        for (service, count) in starts {
+            add(service, "starts", &count.to_string());
+        }
+
+        for run in runs.iter_mut() {
+            run.is_start_taken = true;
+            for (aspect, value) in run.seen.drain(..) {
+                add(&run.service, &aspect, &value);
+            }
+        }
+        observations
+    }
+}
+
+impl Drop for Reports {
+    /// Ends the threads. A host that loses its power closes no connection.
+    fn drop(&mut self) {
+        let _best_effort = socket::shutdown(self.listener.as_raw_fd(), socket::Shutdown::Both);
+        if let Ok(runs) = self.runs.lock() {
+            for run in runs.iter() {
+                let _may_have_ended = run.connection.shutdown(Shutdown::Both);
+            }
+        }
+    }
+}
+
+fn record_run(connection: TcpStream, host: IpAddr, runs: &Mutex<Vec<Run>>) {
+    let mut lines = BufReader::new(connection.try_clone().unwrap()).lines().map_while(Result::ok);
+    let Some(service) = lines.next() else { return };
+    let index = {
+        let mut runs = runs.lock().unwrap();
+        runs.push(Run { service, host, connection, found: None, rows: vec![], seen: vec![], is_start_taken: false });
+        runs.len() - 1
+    };
+
+    for line in lines {
+        let run = &mut runs.lock().unwrap()[index];
+        let (aspect, value) = line.split_once(": ").unwrap_or((&line, ""));
+        match (aspect, value.parse()) {
+            ("found", Ok(row)) => run.found = Some(row),
+            ("row", Ok(row)) => run.rows.push((row, Instant::now())),
+            _ => run.seen.push((aspect.to_owned(), value.to_owned())),
+        }
+    }
+}
