@@ -3,7 +3,7 @@
 use dunlin_tests::site::{Init, Site, can_run, can_run_systemd};
 
 use super::failover::{arm, start_shop_with};
-use super::support::{IDLE, host_of, inside, run, wait_for_writes};
+use super::support::{IDLE, host_of, inside, remedy, run, wait_for_writes};
 
 /// `db` writes a last row as it stops, and is ready some seconds after its start.
 fn start_shop() -> Site {
@@ -37,6 +37,20 @@ fn drain_returns_once_the_service_is_ready_elsewhere_under_its_host_name() {
     let is_ready = rows.as_array().unwrap().iter().any(|row| row["node"] == "h2" && row["ready"] == true);
     assert_eq!((is_ready, &inside(host, "shop/db", "hostname")), (true, &name));
     assert_eq!(inside(host, "shop/web", &format!("wget -qO- http://{name}/rows")), "one\nlast");
+}
+
+#[test]
+fn removal_of_a_live_home_is_refused_until_its_data_has_moved() {
+    if !can_run("removal_of_a_live_home_is_refused_until_its_data_has_moved") {
+        return;
+    }
+    let site = start_shop();
+    let standby = &site.hosts[1];
+    let refusal = run(standby, "/root", &["node", "rm", "h1"]).unwrap_err();
+
+    standby.sh(&remedy(&refusal, "dunlin node drain").join(" "));
+    run(standby, "/root", &["node", "rm", "h1"]).unwrap();
+    assert_eq!(inside(standby, "shop/db", "cat /data/rows"), "one\nlast");
 }
 
 #[test]

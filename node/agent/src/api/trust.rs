@@ -17,7 +17,8 @@ use dunlin_core::contract::{
 };
 use dunlin_core::query;
 use dunlin_core::query::trust::{AdmittedNode, AdmittedRow};
-use dunlin_core::text::token_text;
+use dunlin_core::requests::copies::list_endangered_by_removal;
+use dunlin_core::text::{listed, token_text};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Token, TokenId};
 use dunlin_host::clock;
@@ -118,8 +119,18 @@ async fn remove(context: &Context, by: &Caller, body: RemoveNodeBody) -> Result<
     if target.known.removed && !compromised {
         return Err(NodeRejection::AlreadyRemoved { name, node: id }.into());
     }
+    let endangered = context.handle.read(move |node| list_endangered_by_removal(node.view(), id)).await?;
+    if !endangered.is_empty() && !compromised {
+        return Err(NodeRejection::HasLiveData { name, data: listed(endangered) }.into());
+    }
+
     let request = Request::RemoveNode { node: id, ack, timeout: write_timeout(timeout_ms) };
     let mut written = context.submit(by, request).await?;
+    if !endangered.is_empty() {
+        written
+            .warnings
+            .push(format!("the last writes to {} stay on {name}; no standby gets them", listed(endangered)));
+    }
     let compromised = if compromised {
         let (aftermath, revoked) = contain_compromise(context, by, target).await?;
         written = revoked.into_iter().fold(written, WrittenBody::and);

@@ -71,6 +71,8 @@ pub(crate) enum Node {
     /// Run this on a node that stays. The removed node stops its workloads and exits as soon as it learns of its
     /// removal, and cannot reconnect. The other nodes take over its replicas.
     ///
+    /// If the node is up and its services have data with a standby, drain it first. Only --compromised skips that.
+    ///
     /// Services with data on the node wait until you run `dunlin volume home` or `dunlin volume rm --forget`; a warning
     /// names the volumes. Another warning appears if no majority of the voting nodes is left.
     #[command(after_help = "Examples:\n  dunlin node rm n3\n  dunlin node rm 8c6976e5 --ack all\n  \

@@ -20,7 +20,7 @@ use crate::data::backup::coverage::list_uncopied;
 use crate::data::deploy::FoundHome;
 use crate::data::failover::conditions::{MIN_VOTERS, Unarmed, is_outvoted};
 use crate::data::homes::{home_of, home_stamp};
-use crate::data::moves::orders::{find_order, new_id, order_promotion};
+use crate::data::moves::orders::{find_order, moves_with_drain, new_id, order_promotion};
 use crate::data::moves::{check_members, write_order};
 use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
@@ -217,6 +217,17 @@ pub(crate) fn restore(
         state: MoveState::Wanted,
     };
     Ok([write_order(id, Some(&order))].into())
+}
+
+/// The data whose last writes the removal of a node would lose. A removed node reaches no standby any more, but its
+/// containers write until they have stopped.
+#[must_use]
+pub fn list_endangered_by_removal(view: &View, node: NodeId) -> Vec<String> {
+    if !view.is_up(node) {
+        return Vec::new();
+    }
+    let groups = view.groups_on(node).filter(|(_, group)| moves_with_drain(view, group));
+    groups.flat_map(|(_, group)| group.members.keys().map(ToString::to_string)).collect()
 }
 
 /// Refuses a deploy that would start a service with data that a move has left behind.

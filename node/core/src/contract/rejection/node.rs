@@ -74,6 +74,13 @@ rejections! {
             IsTheAskedNode { name: String } =>
                 error("{name} received this request, and cannot remove itself") remedy("ask another node"),
         }
+        /// The node is up, and has data that must move before its removal.
+        "node-has-data" (BadRequest) {
+            HasLiveData { name: String, data: String } =>
+                error("{name} is up and has {data}, whose standby would miss the last writes")
+                remedy("move the data with `dunlin node drain {name} --wait`, or leave it behind with \
+                    `dunlin volume protect off NAME`"),
+        }
         /// The joining node was removed permanently.
         "revoked" (Denied) {
             Revoked => error("this node was removed permanently") remedy("start it with an empty data directory"),
