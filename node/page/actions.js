@@ -118,7 +118,7 @@ async function confirmRollback(stack, update) {
     ...Object.entries(preview.images).map(([service, image]) => `${service} runs ${image} again.`),
     ...preview.stopped.map((service) => `${service} is stopped.`),
     ...Object.entries(preview.data).map(([volume, at]) => `${volume} drops ${duration(now() - at)} of writes.`),
-    ...preview.other_stacks.map((other) => `Stack ${other} shares this data, and restarts with it.`),
+    ...preview.other_stacks.map((other) => `Stack ${other} shares some data, so it restarts too.`),
     ...preview.warnings,
     'The stack stops meanwhile. Its present data becomes a point of the history.',
   ];

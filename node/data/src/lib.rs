@@ -32,6 +32,7 @@ pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint};
 pub use error::CopyError;
 pub use file_system::{find_slow_file, is_on_network, name_file_system};
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};
+pub use history::room::{RoomNeeded, Shortage};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password, expire_index_caches};
 pub use manifest::{LoggedCut, Manifest};
 pub use owed_mark::write_owed_mark;

@@ -127,7 +127,7 @@ pub fn is_staging_name(name: &OsStr) -> bool {
 }
 
 /// The innermost folder that exists on the way to a path.
-fn find_folder(path: &Path) -> &Path {
+pub(crate) fn find_folder(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(path)
 }
 
@@ -166,10 +166,14 @@ pub fn check_destination(staging: &Path, destination: &Path) -> Result<(), CopyE
 
 /// Fails unless the disk of a file or folder can take this many more bytes, and keep its reserve.
 pub(crate) fn check_room(folder: &File, label: &Path, bytes: u64) -> Result<(), CopyError> {
+    if count_spare_bytes(folder, label)? <= bytes.into() { Err(CopyError::NoRoom(label.to_owned())) } else { Ok(()) }
+}
+
+/// The free bytes of a disk beyond its reserve. Negative if the reserve is in use.
+pub(crate) fn count_spare_bytes(folder: &File, label: &Path) -> Result<i128, CopyError> {
     let disk = rustix::fs::fstatvfs(folder).at(label)?;
     let reserve = disk.f_blocks / 100 * RESERVE_PERCENT;
-    let spare = disk.f_bavail.saturating_sub(reserve).saturating_mul(disk.f_frsize);
-    if spare <= bytes { Err(CopyError::NoRoom(label.to_owned())) } else { Ok(()) }
+    Ok((i128::from(disk.f_bavail) - i128::from(reserve)).saturating_mul(disk.f_frsize.into()))
 }
 
 /// Identifies the copy in a staging folder.

@@ -3,7 +3,7 @@
 use dunlin_tests::site::{Machine, Site, can_run};
 
 use super::databases::import;
-use super::support::{inside, run, until_shown, wait_for_writes};
+use super::support::{IDLE, inside, run, until_shown, wait_for_writes};
 use crate::page::Ui;
 use crate::page::browser::Browser;
 
@@ -164,4 +164,42 @@ fn single_host_undoes_two_bad_updates_through_a_power_cut_and_then_the_rollback(
     roll_back(host, "notes", &["--yes", "--to", &find_id(host, 2)]).unwrap();
     assert_eq!(read_log(host).trim(), "1 2 3");
     until_shown(host, &["inspect", "notes/migrate"], "app:3");
+}
+
+#[test]
+fn rollback_in_a_mount_point_stops_nothing_until_it_can_succeed() {
+    if !can_run("rollback_in_a_mount_point_stops_nothing_until_it_can_succeed") {
+        return;
+    }
+    let site = Site::start(2);
+    let [home, standby] = &site.hosts[..] else { unreachable!() };
+    let deploy = |version: u32| {
+        for host in &site.hosts {
+            host.sh(&format!("docker tag busybox app:{version}"));
+        }
+        let db = format!("image: 'app:{version}', pull_policy: never, {IDLE}, volumes: ['/disk:/data']");
+        home.deploy("shop", &format!("services:\n  db: {{{db}}}"));
+    };
+    home.sh("mkdir /disk; mount -t tmpfs -o size=10M disk /disk; head -c 5M /dev/urandom >/disk/old");
+    deploy(1);
+    wait_for_writes(home, "/disk");
+    deploy(2);
+    until_shown(standby, &["rollback", "shop", "--list"], "kept");
+    let running = inside(home, "shop/db", "mv /data/old /data/new; echo running | tee /mark");
+
+    let refusal = roll_back(standby, "shop", &["--yes"]).unwrap_err();
+    assert!(refusal.contains("the disk of /disk needs"), "{refusal}");
+    home.sh("truncate -s 1 /disk/new; docker run -d --name browser -v /disk:/srv busybox sleep 1d");
+    let refusal = roll_back(home, "shop", &["--yes"]).unwrap_err();
+    assert!(refusal.contains("container browser writes"), "{refusal}");
+    assert_eq!(inside(home, "shop/db", "cat /mark"), running, "it is the same container");
+
+    home.sh("docker rm -f browser");
+    let printed = roll_back(home, "shop", &["--yes", "--wait"]).unwrap();
+    assert_eq!(inside(home, "shop/db", "ls -A /data"), "old");
+    wait_for_writes(home, "/disk");
+
+    let (_, undo) = printed.lines().find_map(|line| line.split_once("undo this with: ")).expect(&printed);
+    home.sh(&format!("{undo} --yes"));
+    assert_eq!(inside(home, "shop/db", "ls -A /data"), "new");
 }

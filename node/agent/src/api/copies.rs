@@ -125,7 +125,7 @@ impl Held {
     }
 }
 
-async fn copier(context: &Context) -> Result<Copier, Rejection> {
+pub(super) async fn copier(context: &Context) -> Result<Copier, Rejection> {
     context.agent.run(|agent| agent.copier()).await
 }
 

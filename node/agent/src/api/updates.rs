@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_api::{ListUpdates, PreviewRollback, RollbackBody, RollbackPreview, StartRollback, UpdateRow, WrittenBody};
 use dunlin_core::Node;
-use dunlin_core::contract::{Rejection, Request, StackRejection, StackRollback};
+use dunlin_core::contract::{AccessRejection, Rejection, Request, StackRejection, StackRollback};
 use dunlin_core::requests::access::{check_rollback, check_visible};
 use dunlin_core::requests::rollback::{self, Preview, choose_points, choose_update};
 use dunlin_core::text::listed;
@@ -15,7 +15,7 @@ use dunlin_gossip::model::{
 };
 
 use super::context::{Context, write_timeout};
-use super::copies::list_all_points;
+use super::copies::{copier, list_all_points};
 use super::lookup::stack_name;
 use super::router::{ApiCall, Router};
 
@@ -93,7 +93,12 @@ async fn list(call: ApiCall<ListUpdates>) -> Result<Vec<UpdateRow>, Rejection> {
     call.context.handle.read(move |node| list_rows(node.view(), &stack)).await
 }
 
-async fn find_points(context: &Context, stack: &StackName, update: UpdateId) -> Result<ChosenPoints, Rejection> {
+async fn find_points(
+    context: &Context,
+    grant: &Grant,
+    stack: &StackName,
+    update: UpdateId,
+) -> Result<ChosenPoints, Rejection> {
     let began = Instant::now();
     loop {
         let points = list_all_points(context).await?;
@@ -101,6 +106,11 @@ async fn find_points(context: &Context, stack: &StackName, update: UpdateId) -> 
         match context.handle.read(move |node| choose_points(node.view(), &stack, update, points)).await? {
             Err(StackRejection::PointNotFound { .. } | StackRejection::PointOutOfReach { .. })
                 if began.elapsed() < SAVE_PATIENCE => {}
+            Err(StackRejection::TakesOtherData { other, .. } | StackRejection::OtherWriterUpdated { other, .. })
+                if !grant.covers(other.as_str()) =>
+            {
+                return Err(AccessRejection::OtherStack { what: "a part of this data".to_owned() }.into());
+            }
             result => return Ok(result?),
         }
         tokio::time::sleep(SAVE_POLL).await;
@@ -120,7 +130,7 @@ async fn resolve(
     let named = stack.clone();
     let update =
         context.handle.read(move |node| choose_update(node.view(), &named, start.as_deref(), with_data)).await??;
-    let points = if with_data { find_points(context, &stack, update).await? } else { ChosenPoints::new() };
+    let points = if with_data { find_points(context, grant, &stack, update).await? } else { ChosenPoints::new() };
     let sources = points.iter().map(|(root, (source, _))| (root.clone(), source.clone())).collect();
     Ok((StackRollback { stack, update, sources }, points))
 }
@@ -150,5 +160,14 @@ async fn preview(call: ApiCall<PreviewRollback>) -> Result<RollbackPreview, Reje
 async fn start(mut call: ApiCall<StartRollback>) -> Result<WrittenBody, Rejection> {
     let RollbackBody { stack, update, with_data, ack, timeout_ms } = call.read_body().await?;
     let (rollback, _) = resolve(&call.context, &call.by.grant, &stack, Some(update), with_data).await?;
-    call.submit(Request::RollBack { rollback, ack, timeout: write_timeout(timeout_ms) }).await
+
+    // The answers of the homes name paths and containers.
+    let grant = call.by.grant.clone();
+    let asked = rollback.clone();
+    call.context.handle.read(move |node| check_rollback(node.view(), &grant, &asked)).await??;
+    let warnings = copier(&call.context).await?.check_homes(rollback.clone()).await?;
+
+    let mut written = call.submit(Request::RollBack { rollback, ack, timeout: write_timeout(timeout_ms) }).await?;
+    written.warnings.extend(warnings);
+    Ok(written)
 }

@@ -11,7 +11,7 @@ use dunlin_peer::Router;
 
 use super::exec_events::ExecRequest;
 use super::{Agent, samples};
-use crate::data::copies::{host_paths, peers as copies};
+use crate::data::copies::{host_paths, peers as copies, rollbacks};
 use crate::data::{backup, survey};
 use crate::http::requests;
 use crate::{docker, engines, images, relay, upgrade};
@@ -83,6 +83,14 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     router.answer(&copies::CHECK, |agent, group| {
         let copier = agent.copier();
         async move { copier.check(group).await }
+    });
+    router.answer(&rollbacks::CHECK_RESTORES, |agent, (stack, restores)| {
+        let copier = agent.copier();
+        async move { copier.check_restores(&stack, restores).await }
+    });
+    router.answer(&rollbacks::MEASURE_POINT, |agent, restore| {
+        let copier = agent.copier();
+        async move { copier.measure_point(restore).await }
     });
     router.answer(&copies::FETCH_IMAGES, |agent, images| {
         let drivers = Arc::clone(&agent.drivers);
@@ -227,6 +235,17 @@ mod tests {
         golden.check_query(&copies::HASTEN_CUT, r#"{"hasten-cut":7}"#, "null");
         golden.check(&backup::peers::BACKUP, r#""backup""#);
         golden.check(&backup::folder::FOLDER, r#""backup-folder""#);
+
+        // After 0.4.0.
+        let point = r#"{"node":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1],"group":7,"id":"0f","target":null}"#;
+        let restore = format!(r#"{{"point":{point},"roots":["a"]}}"#);
+        let check = format!(r#"{{"check-restores":["shop",[{restore}]]}}"#);
+        golden.check_query(&rollbacks::CHECK_RESTORES, &check, r#"{"Ok":null}"#);
+        golden.check_query(
+            &rollbacks::MEASURE_POINT,
+            &format!(r#"{{"measure-point":{restore}}}"#),
+            r#"{"Ok":{"a":3}}"#,
+        );
 
         assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
     }

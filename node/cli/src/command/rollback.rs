@@ -126,7 +126,7 @@ fn describe(stack: &str, preview: &RollbackPreview) -> Vec<String> {
         lines.push(format!("  {volume} drops {} of writes, since {}", render::age(*at), format_both_times(*at)));
     }
     lines.extend(
-        preview.other_stacks.iter().map(|other| format!("  stack {other} shares this data, and restarts with it")),
+        preview.other_stacks.iter().map(|other| format!("  stack {other} shares some data, so it restarts too")),
     );
     lines.extend(preview.warnings.iter().map(|warning| format!("warning: {warning}")));
     if !preview.data.is_empty() {

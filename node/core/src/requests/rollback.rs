@@ -3,6 +3,8 @@
 //! A rollback with data is three writes: a stop, the orders of its restores, and the start of the earlier services. The
 //! request makes the first, and the home of the data the others. `docs/src/design/updates.md` has the protocol.
 
+mod scope;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,7 +14,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
-    CopyState, DataRollback, GroupId, MoveState, MovedData, Point, PointId, PointKind, PointState, RevisionId,
+    AllocId, CopyState, DataRollback, GroupId, MoveState, MovedData, Point, PointId, PointKind, PointState, RevisionId,
     RollbackState, Service, ServiceKey, StackName, StackUpdate, Stopped, UpdateId, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Wall};
@@ -21,7 +23,7 @@ use dunlin_gossip::wire::{Kind, RecordId, codec};
 use super::merge::specification;
 use super::{copies, stops};
 use crate::autoscale::sizes;
-use crate::contract::{Power, Rejection, Reply, ServiceRejection, StackRejection, StackRollback};
+use crate::contract::{Power, Rejection, Reply, ServiceRejection, StackRejection, StackRollback, Transfer};
 use crate::data::deploy::check_rollback;
 use crate::data::homes::home_stamp;
 use crate::data::moves::orders;
@@ -32,6 +34,7 @@ use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 use crate::view::mounts::is_within;
+use crate::view::moves::is_restore;
 use crate::view::{View, service_key};
 
 /// How long a rollback that waits for replicas to stop refuses other changes of its stack.
@@ -82,10 +85,10 @@ pub fn choose_update(
     }
 }
 
-/// Chooses the point of each root among those that the nodes have listed.
+/// Chooses the point of each root that the stack can write, among those that the nodes have listed.
 ///
 /// # Errors
-/// A group has no point from before the update.
+/// A group has no point from before the update, or another stack needs the present state of a root.
 pub fn choose_points(
     view: &View,
     stack: &StackName,
@@ -125,6 +128,14 @@ pub fn choose_points(
         for root in point.volumes.iter().filter(|root| view.volumes().contains_key(*root)) {
             chosen.entry(root.clone()).or_insert_with(|| (source.clone(), point.clone()));
         }
+    }
+
+    // The points of a rollback have only the roots that it has replaced.
+    if update.rollback.is_none() {
+        chosen.retain(|root, _| scope::is_own(view, &stack, id, root));
+    }
+    for root in chosen.keys() {
+        scope::check_other_writers(view, &stack, id, root)?;
     }
     if chosen.is_empty() { Err(StackRejection::NoPoint { stack, id }) } else { Ok(chosen) }
 }
@@ -232,14 +243,44 @@ pub fn preview(view: &View, asked: &StackRollback) -> Result<Preview, Rejection>
     }
     for name in view.data_of_stack(stack) {
         if !sources.keys().any(|root| is_within(&name.0, &root.0)) {
-            preview.warnings.push(format!("{} has no point, and keeps its present data", name.describe()));
+            let is_read_only = scope::list_own_paths(view, stack, asked.update, &name).is_empty();
+            let why = if is_read_only { "is mounted read-only" } else { "has no point" };
+            preview.warnings.push(format!("{} {why}, and keeps its present data", name.describe()));
         }
     }
     for (root, home) in sources.keys().filter_map(|root| view.volumes().get_key_value(root)) {
         let users = view.data_set(home.node, [root].into_iter()).services;
         preview.other_stacks.extend(users.iter().filter(|key| key.stack != *stack).map(|key| key.stack.to_string()));
+        let own = scope::list_own_paths(view, stack, asked.update, root);
+        if !own.is_empty() && !own.iter().any(|path| is_within(&root.0, &path.0)) {
+            preview.warnings.push(format!("all of {root} goes back, although {stack} writes only to a part of it"));
+        }
+        for (other, path) in scope::list_other_writers(view, stack, root) {
+            preview.warnings.push(format!("the writes of stack {other} to {} are dropped too", path.describe()));
+        }
     }
     Ok(preview)
+}
+
+/// The transfer with which this node would restore these roots. A restore that has failed passes its group on, and with
+/// that the room which its copy takes.
+#[must_use]
+pub fn describe_restore(view: &View, roots: &[VolumeName], new_group: GroupId) -> Transfer {
+    let set = view.data_set(view.me(), roots.iter());
+    let mut members = set.members.clone();
+    members.retain(|name, _| roots.contains(name));
+    let mut earlier = roots.iter().filter_map(|root| orders::find_order(view, root));
+    let failed = earlier.find(|(_, order)| is_restore(order) && matches!(order.state, MoveState::Failed(_)));
+    view.transfer_of(failed.map_or(new_group, |(_, order)| order.group), &members, &set)
+}
+
+/// The allocations on this node that run on while a rollback of a stack restores these roots.
+#[must_use]
+pub fn list_unaffected(view: &View, stack: &StackName, roots: &[VolumeName]) -> BTreeSet<AllocId> {
+    let mut stopped = view.data_set(view.me(), roots.iter()).services;
+    stopped.extend(roots.iter().flat_map(|root| view.services_mounting(root)).cloned());
+    let others = view.services().keys().filter(|key| key.stack != *stack && !stopped.contains(*key));
+    others.flat_map(|key| view.of_service(key)).filter(|(node, ..)| *node == view.me()).map(|(_, id, _)| id).collect()
 }
 
 /// The first update before `id` whose image was taken back while its writes stayed. The point of `id` has those writes.

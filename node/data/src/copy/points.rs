@@ -313,7 +313,7 @@ impl GroupCopy {
         matches!(error, CopyError::NoRoom(disk) if find_device(disk) == find_device(&self.folder))
     }
 
-    pub(super) fn change_history<T>(
+    pub(crate) fn change_history<T>(
         &self,
         change: impl FnOnce(&mut History) -> Result<T, CopyError>,
     ) -> Result<T, CopyError> {

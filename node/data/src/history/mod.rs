@@ -15,6 +15,7 @@ mod packs;
 mod prune;
 mod read;
 mod repository;
+pub(crate) mod room;
 mod save;
 mod storage;
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, walk};
 
 /// The size of the blob that long holes repeat.
-const LONG_HOLE: u64 = 4 << 20;
+pub(super) const LONG_HOLE: u64 = 4 << 20;
 /// The largest file. Even a hole costs an id for each [`LONG_HOLE`], and containers choose the sizes.
 const MAX_FILE: u64 = 16 << 40;
 /// The longest description of a folder. Offsets in a pack have 32 bits.

@@ -108,16 +108,16 @@ impl Arrival {
     fn install_at_mount_point(&self, place: &Path, dirs: &AllocDirs) -> Result<Option<String>, MoveFailure> {
         let staging = &self.member.root.staging;
         let aside = place.join(format!(".replaced-{}", self.seal.id));
-        let was_free = is_mount_free(place, self.seal.group);
+        let is_saved = self.seal.in_the_way == InTheWay::IsDeleted || is_mount_free(place, self.seal.group);
         let has_aside = mount_point::install(staging, self.member.id, place, &aside).map_err(permanent)?;
-        if has_aside && was_free {
-            tracing::info!(?aside, "deletes an old copy that nobody has changed; its data has returned");
+        if has_aside && is_saved {
+            tracing::info!(?aside, "deletes the data that a copy has replaced; the history has had it");
             std::fs::remove_dir_all(&aside).map_err(permanent)?;
         }
 
         Self { is_installed: true, ..self.clone() }.save(dirs).map_err(permanent)?;
         mount_point::remove_staging(staging);
-        Ok((has_aside && !was_free).then(|| aside.display().to_string()))
+        Ok((has_aside && !is_saved).then(|| aside.display().to_string()))
     }
 }
 

@@ -18,7 +18,7 @@ use dunlin_data::{
 };
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{BranchId, GroupId, Lineage, MoveId, MovedData, VolumeName};
+use dunlin_gossip::model::{AllocId, BranchId, GroupId, Lineage, MoveId, MovedData, VolumeName};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -259,11 +259,13 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         data: OfferedData { name, since, lineage, .. }, is_protected, is_marked, labels, options, ..
     } = root.clone();
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
-    let is_foreign_folder = name.is_folder() && !root.data.is_file && root.path.is_none();
-    if is_foreign_folder && mount_point::is_mount_point(&destination) {
+    // A restore saves the data at its place as a point, and then replaces it.
+    let is_restore = root.path.is_some() && !offer.is_to_itself;
+    let may_lie_inside = name.is_folder() && !root.data.is_file && (root.path.is_none() || is_restore);
+    if may_lie_inside && mount_point::is_mount_point(&destination) {
         let inside = destination.join(staging.file_name().unwrap_or_default());
         // A file that appears later must not cost the group its copy.
-        let may_use = (offer.may_replace && inside.exists()) || is_mount_free(&destination, offer.group);
+        let may_use = is_restore || (offer.may_replace && inside.exists()) || is_mount_free(&destination, offer.group);
         if may_use && dunlin_data::check_destination(&inside, &inside).is_ok() {
             return Ok(CopiedRoot { name, since, is_protected, is_marked, labels, options, lineage, staging: inside });
         }
@@ -375,7 +377,7 @@ impl Drivers {
         let engine = &self.shared.engine;
         let (docker, _) = engine.connect_for_copy().await?;
         if offer.moving.is_some() {
-            check_writers(&docker, &offer.names(), Writers::Foreign).await?;
+            check_writers(&docker, &offer.names(), Writers::ForeignAnd(&BTreeSet::new())).await?;
         }
         for name in transfer.roots.keys().chain(&transfer.nested) {
             engine.check_installed(name).await.map_err(permanent)?;
@@ -489,6 +491,22 @@ impl Drivers {
         .map_err(MoveFailure::from)
     }
 
+    /// Finds the staging folders for a point that replaces the data of this node, which is `me`.
+    ///
+    /// # Errors
+    /// The point could not take its place. Or a container writes to the data, and is foreign or among `running_on`.
+    pub async fn accept_restore(
+        &self,
+        transfer: &Transfer,
+        me: NodeId,
+        running_on: &BTreeSet<AllocId>,
+    ) -> Result<Vec<CopiedRoot>, MoveFailure> {
+        let (docker, _) = self.shared.engine.connect_for_copy().await?;
+        let offer = self.offer_data(transfer, me, None).await?;
+        check_writers(&docker, &offer.names(), Writers::ForeignAnd(running_on)).await?;
+        Ok(self.accept_data(&offer).await?)
+    }
+
     /// Finds the staging folders for an offer.
     ///
     /// # Errors
@@ -512,11 +530,18 @@ impl Drivers {
 }
 
 /// The containers that must not write to data.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Writers {
-    /// Those that dunlin did not start.
-    Foreign,
+#[derive(Clone, Copy)]
+enum Writers<'a> {
+    /// Those that dunlin did not start, and those of these allocations.
+    ForeignAnd(&'a BTreeSet<AllocId>),
     All,
+}
+
+impl Writers<'_> {
+    fn includes(self, container: &ContainerSummary) -> bool {
+        let Self::ForeignAnd(allocs) = self else { return true };
+        label(container, OURS).and_then(AllocId::parse).is_none_or(|id| allocs.contains(&id))
+    }
 }
 
 /// True if a container can write to a volume or folder. Monitors mount the host's root, and do not count.
@@ -536,9 +561,9 @@ async fn is_running(docker: &Docker, listed: &ContainerSummary) -> Result<bool, 
     }
 }
 
-async fn check_writers(docker: &Docker, names: &BTreeSet<VolumeName>, which: Writers) -> Result<(), MoveFailure> {
+async fn check_writers(docker: &Docker, names: &BTreeSet<VolumeName>, which: Writers<'_>) -> Result<(), MoveFailure> {
     let running = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(engine_failure)?;
-    for container in running.iter().filter(|it| which == Writers::All || label(it, OURS).is_none()) {
+    for container in running.iter().filter(|it| which.includes(it)) {
         if let Some(name) = names.iter().find(|name| can_write(container, name))
             && is_running(docker, container).await?
         {

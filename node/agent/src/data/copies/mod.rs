@@ -12,6 +12,7 @@ mod moves;
 mod old_data;
 pub(crate) mod peers;
 pub(crate) mod receive;
+pub(crate) mod rollbacks;
 pub(crate) mod slots;
 
 use std::collections::BTreeMap;

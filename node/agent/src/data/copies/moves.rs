@@ -1,5 +1,6 @@
 //! Carries out the core's commands about moves, promotions and restores, each on a task of its own.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -147,9 +148,7 @@ impl Attempt {
         transfer: &Transfer,
         finishing: oneshot::Receiver<()>,
     ) -> Outcome {
-        let Copier { drivers, .. } = &self.copier;
-        let offer = drivers.offer_data(transfer, self.copier.me, None).await?;
-        let roots = drivers.accept_data(&offer).await?;
+        let roots = self.copier.drivers.accept_restore(transfer, self.copier.me, &BTreeSet::new()).await?;
         self.copier.pursue(transfer.group, Goal::Receive).await?;
         let source = self.copier.find_source(point).await?;
         let (_, turn) = self.copier.fetch_point(source, transfer.group, roots).await?;

@@ -3,7 +3,7 @@
 use alloc::string::String;
 
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
-use dunlin_gossip::model::{DnsPolicy, Protocol, ServiceKey, ServiceName, StackName, UpdateId};
+use dunlin_gossip::model::{DnsPolicy, Protocol, ServiceKey, ServiceName, StackName, UpdateId, VolumeName};
 
 use super::table::rejections;
 
@@ -142,6 +142,21 @@ rejections! {
             RollsBackWithOlder { node: String } =>
                 error("the older dunlin on {node} records no updates")
                 remedy("run `dunlin upgrade`, or roll back single services"),
+        }
+        /// A rollback would take back data that another stack needs.
+        "rollback-shares-data" (BadRequest) {
+            TakesOtherData { stack: StackName, other: StackName, path: VolumeName } =>
+                error("{path} of stack {other} would go back too, because the folders of both stacks are nested")
+                remedy("get the files of {stack} with `dunlin volume restore --to`, and roll back without data"),
+            OtherWriterUpdated { stack: StackName, other: StackName, path: VolumeName } =>
+                error("stack {other} writes to {path} too, and was updated since")
+                remedy("roll back {other} first, or roll back {stack} without its data"),
+        }
+        /// A host could not restore the data of a rollback.
+        "rollback-would-fail" (Unavailable) {
+            RestoreWouldFail { stack: StackName, node: String, why: String } =>
+                error("{node} cannot restore the data of {stack}: {why}")
+                remedy("nothing was changed; remove the cause, and repeat the command"),
         }
         /// The stack does not exist.
         "no-such-stack" (NotFound) {

@@ -1,8 +1,8 @@
 //! Rollbacks of whole stacks. No shell carries out their restores.
 
 use dunlin_gossip::model::{
-    CopyState, DataRollback, DriverKind, GroupId, Mark, MoveState, Point, PointId, PointKind, PointState, Protection,
-    ProtectionLevel, RollbackState, Service, StackUpdate, UpdateId, Workload,
+    ContainerOption, CopyState, DataRollback, DriverKind, GroupId, Mark, MoveState, Point, PointId, PointKind,
+    PointState, Protection, ProtectionLevel, RollbackState, Service, StackName, StackUpdate, UpdateId, Workload,
 };
 use dunlin_gossip::time::Instant;
 
@@ -305,4 +305,84 @@ fn undo_without_its_point_names_the_node_that_is_down() {
     cluster.until("n1 is down", 120, |f| !view_of(f, 0).is_up(id(1)));
     let result = choose_points(view_of(&cluster, 0), &stack(), update, Vec::new());
     assert!(matches!(result, Err(StackRejection::PointOutOfReach { down, .. }) if down == "n1"));
+}
+
+/// Deploys a stack whose service mounts these folders, of which some may end in `:ro`.
+fn deploy_with_folders(cluster: &mut Cluster, stack: &str, version: u32, folders: &[&str]) {
+    let paths: Vec<&str> = folders.iter().map(|folder| folder.trim_end_matches(":ro")).collect();
+    let mut service = mounting(&paths, &paths);
+    let Workload::Docker(container) = &mut service.spec.workload else { unreachable!() };
+    container.image = format!("db:{version}");
+    let Some(ContainerOption::Mounts(mounts)) = container.options.last_mut() else { unreachable!() };
+    for (mount, folder) in mounts.iter_mut().zip(folders) {
+        mount.read_only = folder.ends_with(":ro");
+    }
+
+    let request = Request::Deploy {
+        stack: StackName::new(stack).expect("a name"),
+        services: [(key("db").service, service)].into(),
+        policies: BTreeMap::new(),
+        waves: None,
+        options: Default::default(),
+        ack: Ack::All,
+        timeout: TIMEOUT,
+    };
+    written(&send(cluster, 0, request));
+    cluster.run(Duration::from_secs(20));
+}
+
+/// Deploys the stack `cloud`, and then two versions of `shop`.
+fn update_beside_cloud(of_cloud: &[&str], of_shop: &[&str]) -> Cluster {
+    let mut cluster = deploy_versions(&[]);
+    deploy_with_folders(&mut cluster, "cloud", 1, of_cloud);
+    deploy_with_folders(&mut cluster, "shop", 1, of_shop);
+    deploy_with_folders(&mut cluster, "shop", 2, of_shop);
+    cluster
+}
+
+/// The roots that the rollback of `shop` takes from a point with these roots.
+fn choose_roots(cluster: &Cluster, roots: &[&str]) -> Result<Vec<String>, StackRejection> {
+    let (id, update) = last_update(cluster);
+    let mut view = view_of(cluster, 0).clone();
+    let points = Some([(GROUP, PointState::Kept)].into());
+    view.copies.updates.insert((stack(), id), StackUpdate { points, ..update.clone() }.into());
+    let volumes = roots.iter().map(|root| volume(root)).collect();
+    let point = Point { volumes, precedes_update: Some(id), ..Point::new(cluster.wall(), PointKind::Last) };
+    Ok(choose_points(&view, &stack(), id, vec![(source(GROUP), point)])?.into_keys().map(|root| root.0).collect())
+}
+
+#[test]
+fn rollback_takes_only_the_roots_that_its_stack_can_write() {
+    let cluster = update_beside_cloud(&["/cloud", "/photos"], &["/shop", "/photos:ro"]);
+    assert_eq!(choose_roots(&cluster, &["/cloud", "/photos", "/shop"]).expect("roots"), ["/shop"]);
+}
+
+#[test]
+fn rollback_of_a_shared_root_is_refused_while_another_writer_has_a_later_version() {
+    let mut cluster = update_beside_cloud(&["/photos"], &["/photos"]);
+    assert!(choose_roots(&cluster, &["/photos"]).is_ok());
+
+    deploy_with_folders(&mut cluster, "cloud", 2, &["/photos"]);
+    assert!(matches!(choose_roots(&cluster, &["/photos"]), Err(StackRejection::OtherWriterUpdated { .. })));
+
+    deploy_with_folders(&mut cluster, "cloud", 1, &["/photos"]);
+    assert!(choose_roots(&cluster, &["/photos"]).is_ok());
+}
+
+#[test]
+fn rollback_is_refused_if_its_folder_is_nested_with_that_of_another_stack() {
+    for (of_cloud, of_shop) in [("/srv", "/srv/shop"), ("/srv/cloud", "/srv")] {
+        let cluster = update_beside_cloud(&[of_cloud], &[of_shop]);
+        assert!(matches!(choose_roots(&cluster, &["/srv"]), Err(StackRejection::TakesOtherData { .. })));
+    }
+}
+
+#[test]
+fn rollback_takes_the_data_that_its_stack_no_longer_mounts() {
+    let mut cluster = deploy_versions(&[]);
+    deploy_with_folders(&mut cluster, "shop", 1, &["/db", "/shop"]);
+    for version in [2, 3] {
+        deploy_with_folders(&mut cluster, "shop", version, &["/shop"]);
+    }
+    assert_eq!(choose_roots(&cluster, &["/db", "/shop"]).expect("roots"), ["/db", "/shop"]);
 }

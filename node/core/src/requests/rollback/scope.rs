@@ -1,0 +1,98 @@
+//! Decides which data a rollback may take back. A group can have the data of several stacks.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Mount, MountSource, ServiceKey, ServiceSpec, StackName, UpdateId, VolumeName};
+
+use crate::contract::StackRejection;
+use crate::data::updates::{list_services, version_of};
+use crate::view::View;
+use crate::view::mounts::normalize;
+use crate::view::moves::are_nested;
+
+fn name_source(mount: &Mount, stack: &StackName) -> Option<VolumeName> {
+    match &mount.source {
+        MountSource::Host(host) => Some(VolumeName(normalize(&host.path))),
+        MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, stack)),
+        MountSource::Memory { .. } => None,
+    }
+}
+
+/// The volumes and paths through which a service can write to a root.
+fn list_written(view: &View, key: &ServiceKey, spec: &ServiceSpec, root: &VolumeName) -> Vec<VolumeName> {
+    let mut ties = view.ties(key, spec);
+    ties.retain(|name| are_nested(name, root));
+    let named = spec.workload.mounts().iter().filter_map(|mount| Some((name_source(mount, &key.stack)?, mount)));
+    let mounts: Vec<_> = named.filter(|(name, _)| ties.iter().any(|tie| are_nested(name, tie))).collect();
+    // No mount names implicit data, or the data of a process.
+    if mounts.is_empty() {
+        return ties;
+    }
+    mounts.into_iter().filter(|(_, mount)| !mount.read_only).map(|(name, _)| name).collect()
+}
+
+/// The volumes and paths through which a stack could write to a root, just before an update or at any time since.
+pub(super) fn list_own_paths(view: &View, stack: &StackName, id: UpdateId, root: &VolumeName) -> BTreeSet<VolumeName> {
+    let mut paths = BTreeSet::new();
+    for (key, current) in view.services_of(stack) {
+        let undone = view.updates_of(stack).filter(|(other, _)| *other >= id);
+        let versions: BTreeSet<u64> = undone.filter_map(|(_, it)| Some(it.before.get(&key.service)?.version)).collect();
+        let kept = view.kept(key).map(|(_, kept)| &kept.service.spec);
+        for spec in kept.filter(|spec| versions.contains(&version_of(spec))).chain([&current.service.spec]) {
+            paths.extend(list_written(view, key, spec, root));
+        }
+    }
+    paths
+}
+
+/// True if a stack could write to a root, or has created it for a service that is gone.
+pub(super) fn is_own(view: &View, stack: &StackName, id: UpdateId, root: &VolumeName) -> bool {
+    let is_left_over = view.volumes().get(root).is_some_and(|home| home.stack.as_ref() == Some(stack))
+        && !view.data_of_stack(stack).iter().any(|name| are_nested(name, root))
+        && list_other_writers(view, stack, root).is_empty();
+    is_left_over || !list_own_paths(view, stack, id, root).is_empty()
+}
+
+/// The other stacks that can write to a root, each with the volume or path that it mounts.
+pub(super) fn list_other_writers(
+    view: &View,
+    stack: &StackName,
+    root: &VolumeName,
+) -> BTreeSet<(StackName, VolumeName)> {
+    let mut writers = BTreeSet::new();
+    for (key, current) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
+        let paths = list_written(view, key, &current.service.spec, root);
+        writers.extend(paths.into_iter().map(|path| (key.stack.clone(), path)));
+    }
+    writers
+}
+
+/// True if a stack has got other images since the update `id` of any stack, and has not returned to the earlier ones.
+fn is_updated_since(view: &View, stack: &StackName, id: UpdateId) -> bool {
+    let mut later = view.updates_of(stack).filter(|(_, update)| update.ordered.0 >= id.0);
+    let Some((_, first)) = later.find(|(_, it)| !it.images.is_empty() || it.rollback.is_some()) else { return false };
+    list_services(view, stack).iter().any(|(name, present)| match first.before.get(name) {
+        Some(former) => former.version != present.version,
+        None => !present.is_stopped,
+    })
+}
+
+/// Checks that a root has no data of another stack alone, and none that another stack may have migrated.
+pub(super) fn check_other_writers(
+    view: &View,
+    stack: &StackName,
+    id: UpdateId,
+    root: &VolumeName,
+) -> Result<(), StackRejection> {
+    let own = list_own_paths(view, stack, id, root);
+    for (other, path) in list_other_writers(view, stack, root) {
+        if !own.contains(&path) {
+            return Err(StackRejection::TakesOtherData { stack: stack.clone(), other, path });
+        }
+        if is_updated_since(view, &other, id) {
+            return Err(StackRejection::OtherWriterUpdated { stack: stack.clone(), other, path });
+        }
+    }
+    Ok(())
+}
