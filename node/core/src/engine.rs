@@ -322,7 +322,7 @@ impl Node {
             },
             Input::Notify(report) => self.on_notify_report(*report, now, wall, out),
             Input::Load(sample) => self.on_load(&sample, now, wall),
-            Input::Stopping { is_shutdown } => self.failover.depart(&self.view, is_shutdown, now),
+            Input::Stopping { is_shutdown } => self.depart(is_shutdown, now),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);

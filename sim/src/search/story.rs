@@ -353,6 +353,17 @@ impl Story {
             world.checks.violations.iter().map(|v| format!("{} {}", v.invariant, v.detail)).collect();
         if broken.is_empty() { Ok(()) } else { Err(broken.join("\n")) }
     }
+
+    /// Runs the story up to its present time, for a test that looks at the world then.
+    #[cfg(test)]
+    pub(crate) fn run_so_far(mut self) -> World {
+        assert_eq!(self.wrong, None);
+        self.scenario.settle = self.now;
+        self.scenario.end = self.now;
+        let mut world = World::new(Arc::new(self.scenario), Seed(self.seed));
+        world.run();
+        world
+    }
 }
 
 /// Prints a scenario as a story, in the form of a test function.

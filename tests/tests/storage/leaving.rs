@@ -149,3 +149,32 @@ fn service_returns_with_its_data_after_a_shutdown_that_unmounts_its_disk_first()
     );
     println!("the takeover lacks {lost} rows");
 }
+
+#[test]
+#[ignore = "takes two minutes"]
+fn service_gets_its_time_to_stop_when_all_hosts_shut_down() {
+    if !can_run_systemd("service_gets_its_time_to_stop_when_all_hosts_shut_down") {
+        return;
+    }
+    let mut site = Site::with_init(3, Init::Systemd);
+    site.form_cluster();
+    let compose = "services:
+  db:
+    image: busybox
+    command: [sh, -c, 'trap \"sleep 15; echo saved >>/data/rows; exit\" TERM; touch /data/rows; sleep 1d & wait']
+    stop_grace_period: 30s
+    volumes: ['./data:/data']";
+    site.hosts[0].deploy("shop", compose);
+    arm(&site.hosts[0]);
+    std::thread::scope(|scope| {
+        for host in &site.hosts {
+            scope.spawn(|| host.shut_down());
+        }
+    });
+
+    // The home stays off, so the last write must have reached the standby.
+    for n in [1, 2] {
+        site.boot(n);
+    }
+    assert_eq!(inside(&site.hosts[1], "shop/db", "cat /data/rows"), "saved");
+}

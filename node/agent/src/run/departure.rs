@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_core::contract::Input;
+use dunlin_host::clock;
 use tokio::process::Command;
 
 use super::{Agent, End, Sources, StopSignals};
@@ -20,9 +21,9 @@ async fn is_host_stopping() -> bool {
 }
 
 impl Agent {
-    /// Runs the loop until no container depends on this agent's leases. A further signal ends that at once.
+    /// Runs the loop until no container depends on this agent's leases or votes. A further signal ends that at once.
     pub(crate) async fn depart(&mut self, sources: &mut Sources, signals: &mut StopSignals) -> End {
-        if !self.node.has_armed_data() {
+        if !self.node.has_armed_data() && !self.node.supports_armed_data(clock::now()) {
             return End::Stopped;
         }
         // The loop renews the leases while systemd answers.
@@ -31,14 +32,16 @@ impl Agent {
                 is_stopping = is_host_stopping() => is_stopping,
                 end = self.run(sources, signals) => return end,
             };
-        if is_shutdown {
+        if is_shutdown && self.node.has_armed_data() {
             tracing::info!("the host shuts down: its data with failover moves to the standby first");
+        } else if is_shutdown {
+            tracing::info!("the host shuts down: the agent stays while other hosts need it for their data");
         }
         self.is_departing = true;
         self.handle(Input::Stopping { is_shutdown });
         let end = self.run(sources, signals).await;
         if self.node.has_armed_data() && is_shutdown {
-            tracing::warn!("some data has not moved: its standby takes over");
+            tracing::warn!("some data has not moved: its standby takes over, unless that shuts down too");
         } else if self.node.has_armed_data() {
             tracing::warn!("failover is still armed: its containers pause unless an agent returns within 9 s");
         }

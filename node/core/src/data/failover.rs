@@ -7,6 +7,7 @@ pub(crate) mod conditions;
 mod departure;
 mod guards;
 mod home;
+pub(crate) mod notices;
 mod takeover;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use guards::Guards;
 use home::Duty;
+use notices::{LeavingPeers, OwnNotice};
 pub use takeover::MAX_LOSS;
 use takeover::{Contact, Watch};
 
@@ -30,6 +32,7 @@ use crate::allocation::{OwnAllocation, earliest};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, DriverCommand};
 use crate::data::moves::Mover;
 use crate::data::standby::Protector;
+use crate::lease::message::Message;
 use crate::lease::tenure::{Tenure, Tenures, Wish};
 use crate::lease::terms::{HELD, MIN_TO_START};
 use crate::snapshot::{Batch, Snapshot};
@@ -66,6 +69,7 @@ pub(crate) struct FailoverEffects {
     pub(crate) wishes: BTreeMap<GroupId, Wish>,
     /// The engine passes the result of this write to [`Failover::record_write`].
     pub(crate) batch: Batch,
+    pub(crate) messages: Vec<(NodeId, Message)>,
     pub(crate) copy_commands: Vec<CopyCommand>,
     pub(crate) guard_commands: Vec<DriverCommand>,
     /// The allocations whose guards get a later deadline.
@@ -148,6 +152,9 @@ pub(crate) struct Failover {
     contact: Contact,
     /// Set once the agent is about to stop.
     departure: Option<Departure>,
+    /// Set once the host shuts down.
+    own_notice: Option<OwnNotice>,
+    leaving_peers: LeavingPeers,
     /// The last write. The view shows it only once it is on the disk.
     writing: Option<PersistSeq>,
     due: Option<Instant>,
@@ -165,6 +172,8 @@ impl Failover {
             watches: BTreeMap::new(),
             contact: Contact::NONE,
             departure: None,
+            own_notice: None,
+            leaving_peers: LeavingPeers::default(),
             writing: None,
             due: view.has_failover().then_some(now),
         }
@@ -226,10 +235,28 @@ impl Failover {
     }
 
     /// Disarms all groups, so that their containers outlive the agent. At a shutdown, they leave this node instead.
-    pub(crate) fn depart(&mut self, view: &View, is_shutdown: bool, now: Instant) {
+    pub(crate) fn depart(&mut self, situation: Situation<'_>, is_shutdown: bool) {
+        let Situation { cluster: Snapshot { view, .. }, now, .. } = situation;
+        if is_shutdown && self.own_notice.is_none() {
+            self.own_notice = Some(OwnNotice::new(situation));
+            self.wake(now);
+        }
         if self.departure.is_none() && !self.duties.is_empty() {
             self.departure = Some(Departure::new(view, is_shutdown, now));
             self.wake(now);
+        }
+    }
+
+    /// Records that the host of a voter or a standby shuts down.
+    pub(crate) fn on_notice(&mut self, from: NodeId, now: Instant) {
+        self.leaving_peers.on_notice(from, now);
+        self.wake(now);
+    }
+
+    /// Records whether a home still needs this node, whose host shuts down.
+    pub(crate) fn on_notice_answered(&mut self, home: NodeId, is_needed: bool, now: Instant) {
+        if let Some(notice) = &mut self.own_notice {
+            notice.on_answer(home, is_needed, now);
         }
     }
 
@@ -241,6 +268,7 @@ impl Failover {
     /// True if the agent may stop without harm, or has tried for long enough.
     pub(crate) fn has_departed(&self) -> bool {
         self.departure.as_ref().is_none_or(Departure::is_over)
+            && self.own_notice.as_ref().is_none_or(OwnNotice::is_over)
     }
 
     /// True if an order has to wait for a shutdown.
@@ -349,6 +377,7 @@ impl Failover {
             self.plan(situation, must_wait, wall, &mut effects);
         }
         self.contact.update(tenures, now);
+        self.leaving_peers.expire(now);
         let standbys = self.standbys.get_or_insert_default();
         let own = view.successions().of_node(cluster.me);
         let known = standbys.keys().chain(self.duties.keys()).chain(self.watches.keys());
@@ -361,6 +390,7 @@ impl Failover {
                 Tick { situation, id, record, tenure, must_wait, effects: &mut effects, due: &mut due, wall };
             let standby = match &self.departure {
                 Some(departure) => departure.find_standby(view, id).map(Ok),
+                None if self.own_notice.is_some() || self.leaving_peers.should_disarm(situation, id) => None,
                 None if mover.is_replacing(view, id) => Some(Err(Unarmed::Moving)),
                 None => standbys.get(&id).cloned().map(|standby| require_cut(protector, id, record, standby?)),
             };
@@ -369,7 +399,7 @@ impl Failover {
             if let Some(wish) = duty.update(&mut tick, standby.as_ref(), &self.guards) {
                 effects.wishes.insert(id, wish);
                 self.duties.insert(id, duty);
-            } else if let Some(wish) = watch.update(&mut tick, self.contact) {
+            } else if let Some(wish) = watch.update(&mut tick, self.contact, self.own_notice.is_some()) {
                 effects.wishes.insert(id, wish);
                 self.watches.insert(id, watch);
             }
@@ -378,11 +408,16 @@ impl Failover {
         self.guards.update(situation, &self.duties, &mut effects);
         if let Some(departure) = &mut self.departure {
             if !must_wait {
-                departure.advance(situation, protector, wall, &mut effects);
+                departure.advance(situation, protector, &self.leaving_peers, wall, &mut effects);
             }
             let is_writing = must_wait || !effects.batch.is_empty();
             due = earliest(due, departure.check_end(self.duties.keys(), is_writing, now));
         }
+        if let Some(notice) = &mut self.own_notice {
+            due = earliest(due, notice.update(situation, &mut effects));
+        }
+        let open = self.duties.keys().filter(|id| !self.departure.as_ref().is_some_and(|it| it.is_done_with(**id)));
+        self.leaving_peers.answer(situation, open.copied(), &mut effects);
         self.resume_paused(situation, &mut effects);
         self.due = due;
         Some(effects)

@@ -10,6 +10,7 @@ use dunlin_gossip::time::{Instant, Wall};
 use super::Node;
 use crate::allocation::LAZY_DELAY;
 use crate::contract::{AllocationEvent, DesiredEvent, Output, Outputs};
+use crate::data::failover::notices::list_dependent_homes;
 use crate::data::failover::{Fence, Situation};
 use crate::snapshot::snapshot;
 use crate::text::node_name;
@@ -40,6 +41,16 @@ impl Node {
         self.failover.has_duties()
     }
 
+    /// True if the armed data of another node may need this one during a shutdown, as a voter or as its standby.
+    #[must_use]
+    pub fn supports_armed_data(&self, now: Instant) -> bool {
+        !list_dependent_homes(self.situation(now)).is_empty()
+    }
+
+    pub(super) fn depart(&mut self, is_shutdown: bool, now: Instant) {
+        self.failover.depart(situation!(self, now), is_shutdown);
+    }
+
     /// True once the node has prepared its armed data for the end of the agent, or has given up.
     #[must_use]
     pub fn is_ready_to_stop(&self) -> bool {
@@ -61,6 +72,9 @@ impl Node {
             && let Ok((_, seq)) = self.gossip.write_internal(now, wall, effects.batch, &mut self.gossip_out)
         {
             self.failover.record_write(seq);
+        }
+        for (to, message) in effects.messages {
+            self.majority.send(to, message);
         }
         for command in effects.copy_commands {
             out.push(Output::Copy(Box::new(command)));

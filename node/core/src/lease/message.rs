@@ -16,6 +16,8 @@ const VERSION: u8 = 1;
 /// The version of packets about the records of groups. Version 0.2.0 drops all that follows a message that it does not
 /// know, so these have packets of their own.
 const GROUP_VERSION: u8 = 2;
+/// The version of packets about a shutdown, which version 0.4.0 does not know.
+const SHUTDOWN_VERSION: u8 = 3;
 /// The most keys of one `Renew`, so that it fits into a packet.
 pub(crate) const MAX_RENEWED: usize = 100;
 
@@ -73,12 +75,17 @@ pub(crate) enum Message {
     Renew { list: u64, ballot: Ballot, keys: Vec<Key> },
     /// Voter to owner: grants all leases of a `Renew`. A voter that refuses any replies for each key instead.
     Renewed { ballot: Ballot },
+    /// Voter or standby to home: the sender's host shuts down.
+    Leaving,
+    /// Home to a node that is leaving: says whether that node should stay for now.
+    LeavingSeen { is_needed: bool },
 }
 
 impl Message {
     const fn version(&self) -> u8 {
         match self {
             Self::Inquire { .. } | Self::Standing { .. } | Self::Renew { .. } | Self::Renewed { .. } => GROUP_VERSION,
+            Self::Leaving | Self::LeavingSeen { .. } => SHUTDOWN_VERSION,
             _ => VERSION,
         }
     }
@@ -104,7 +111,9 @@ pub(crate) fn encode_packets(messages: &[Message]) -> Vec<Vec<u8>> {
 
 /// Decodes the messages of a packet, up to the first invalid one.
 pub(crate) fn decode_packet(packet: &[u8]) -> Vec<Message> {
-    let Some((&(VERSION | GROUP_VERSION), mut rest)) = packet.split_first() else { return Vec::new() };
+    let Some((&(VERSION | GROUP_VERSION | SHUTDOWN_VERSION), mut rest)) = packet.split_first() else {
+        return Vec::new();
+    };
     let mut messages = Vec::new();
     while !rest.is_empty() {
         let Ok((message, after)) = codec::decode_known::<Message>(rest) else { break };
@@ -166,6 +175,8 @@ mod tests {
         golden(Message::Standing { group, ballot: BALLOT, term, idle_ms: 8 }, &alloc::format!("020d06{B}050108"));
         golden(Message::Renew { list: 3, ballot: BALLOT, keys: [KEY].into() }, &alloc::format!("020e03{B}01{K}"));
         golden(Message::Renewed { ballot: BALLOT }, &alloc::format!("020f{B}"));
+        golden(Message::Leaving, "0310");
+        golden(Message::LeavingSeen { is_needed: true }, "031101");
     }
 
     #[test]
@@ -193,6 +204,6 @@ mod tests {
         for cut in 0..packets[0].len() {
             let _some = decode_packet(&packets[0][..cut]);
         }
-        assert_eq!(decode_packet(&[3, 6, 1]), [], "another version");
+        assert_eq!(decode_packet(&[4, 6, 1]), [], "another version");
     }
 }

@@ -42,6 +42,7 @@ mod priorities;
 mod removal;
 mod rollouts;
 mod shares;
+mod shutdowns;
 mod versions;
 mod volumes;
 mod workloads;

@@ -13,6 +13,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::conditions::{is_being_restored, is_in_force, overlaps};
 use super::guards::list_users;
+use super::notices::LeavingPeers;
 use super::{FailoverEffects, Fence, Situation};
 use crate::contract::{CopyCommand, DesiredEvent};
 use crate::data::moves::{list_due_stops, orders};
@@ -23,7 +24,7 @@ use crate::view::moves::{Stage, is_restore};
 /// How long an agent waits for the voters before it stops. Peers take its other replicas over only after its exit.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest shutdown. A standby takes over only with a copy from the last minute.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
+pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
 /// Containers are killed this long before that end, so that the last cut has all their writes.
 const KILL_AHEAD: Duration = Duration::from_secs(10);
 /// How long a move waits for the last cut.
@@ -49,6 +50,8 @@ enum Phase {
 struct LeavingGroup {
     members: MovedData,
     standby: NodeId,
+    /// True if the standby's host shuts down too. The data then stays here.
+    is_standby_leaving: bool,
     phase: Phase,
 }
 
@@ -68,7 +71,9 @@ impl Departure {
                 && record.home == view.me()
                 && is_in_force(view, record)
             {
-                groups.insert(*id, LeavingGroup { members: record.members.clone(), standby, phase: Phase::Ordering });
+                let members = record.members.clone();
+                groups
+                    .insert(*id, LeavingGroup { members, standby, is_standby_leaving: false, phase: Phase::Ordering });
             }
         }
         let deadline = now + if groups.is_empty() { DISARM_TIMEOUT } else { SHUTDOWN_TIMEOUT };
@@ -77,6 +82,11 @@ impl Departure {
 
     pub(super) const fn is_over(&self) -> bool {
         self.is_over
+    }
+
+    /// True if a group that stays armed has had its last cut and its move, as far as they were possible.
+    pub(super) fn is_done_with(&self, id: GroupId) -> bool {
+        self.groups.get(&id).is_some_and(|group| group.phase == Phase::Done)
     }
 
     /// The standby with which a group stays armed, for as long as its data is here.
@@ -90,14 +100,15 @@ impl Departure {
         self.groups.values().any(|group| overlaps(&group.members, names))
     }
 
-    /// True if an order must wait, because it would end the feed before the last cut. A restore waits for the boot.
+    /// True if an order must wait, because it would end the feed before the last cut. A restore waits for the boot,
+    /// and a move to a standby that shuts down too never starts.
     pub(super) fn delays_move(&self, order: &MoveOrder) -> bool {
         if is_restore(order) {
             return self.bars(&Vec::from_iter(order.members.keys().cloned()));
         }
-        self.groups
-            .get(&order.group)
-            .is_some_and(|group| matches!(group.phase, Phase::Stopping | Phase::AwaitingCut(_)))
+        self.groups.get(&order.group).is_some_and(|group| {
+            group.is_standby_leaving || matches!(group.phase, Phase::Stopping | Phase::AwaitingCut(_))
+        })
     }
 
     /// Takes each group one step further. All earlier writes must be on the disk.
@@ -105,6 +116,7 @@ impl Departure {
         &mut self,
         situation: Situation<'_>,
         protector: &Protector,
+        leaving_peers: &LeavingPeers,
         wall: Wall,
         effects: &mut FailoverEffects,
     ) {
@@ -118,6 +130,7 @@ impl Departure {
                 effects.fences.extend(users.map(|(alloc, _)| Fence { alloc, is_overtaken: true }));
             }
 
+            group.is_standby_leaving |= leaving_peers.contains(group.standby);
             group.phase = group.advance(*id, situation, protector, wall, effects);
             if let Phase::Moving(until) = &mut group.phase {
                 // The cancellation needs time to reach the disk.
@@ -165,7 +178,7 @@ impl LeavingGroup {
         let is_restoring = view.data_groups().get(&id).is_some_and(|group| is_being_restored(view, group));
 
         match self.phase {
-            Phase::Ordering if is_restoring => Phase::Stopping,
+            Phase::Ordering if is_restoring || self.is_standby_leaving => Phase::Stopping,
             Phase::Ordering => {
                 if !self.is_here(view) {
                     return Phase::Moving(now + MOVE_TIMEOUT);
@@ -184,8 +197,7 @@ impl LeavingGroup {
                 }
                 Phase::Stopping
             }
-            // The data has moved, or the standby could not take it. That is as in a power cut.
-            _ if order.is_none() && !is_restoring => Phase::Done,
+            _ if order.is_none() && !is_restoring && !self.is_here(view) => Phase::Done,
             Phase::Stopping => {
                 let users: Vec<_> = list_users(cluster, &self.members).collect();
                 if users.is_empty() {
@@ -202,7 +214,8 @@ impl LeavingGroup {
             Phase::Moving(_) if is_restoring => Phase::Done,
             Phase::Moving(until) => {
                 let Some(order) = order.filter(|order| order.worker() == cluster.me) else { return Phase::Done };
-                if now < until && view.is_up(self.standby) && order.state == MoveState::Wanted {
+                let has_target = view.is_up(self.standby) && !self.is_standby_leaving;
+                if now < until && has_target && order.state == MoveState::Wanted {
                     return self.phase;
                 }
                 if view.stage_of(order) == Stage::AtSource && order.state != MoveState::Cancelled {

@@ -88,14 +88,14 @@ impl Watch {
         self.copy = Some((copy, now));
     }
 
-    /// Returns none if this node is not the standby, or the home is well.
-    pub(super) fn update(&mut self, tick: &mut Tick<'_>, contact: Contact) -> Option<Wish> {
+    /// Returns none if this node is not the standby, or the home is well. A host that shuts down begins no takeover.
+    pub(super) fn update(&mut self, tick: &mut Tick<'_>, contact: Contact, is_shutdown: bool) -> Option<Wish> {
         let cluster = tick.situation.cluster;
         let now = tick.situation.now;
         let record = tick.record.filter(|record| record.standby() == Some(cluster.me))?;
         let is_alive = cluster.gossip.member_state(record.home) == Some(MemberState::Alive);
         let is_well = is_alive && cluster.view.faults_of(record.home).next().is_none();
-        if is_well || !is_in_force(cluster.view, record) {
+        if is_well || (is_shutdown && record.state == Arming::Armed(cluster.me)) || !is_in_force(cluster.view, record) {
             give_back(tick, record);
             return None;
         }

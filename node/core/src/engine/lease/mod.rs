@@ -160,6 +160,8 @@ impl Node {
             },
             Message::Renew { list, ballot, keys } => self.on_renewal(list, ballot, &keys, now),
             Message::Renewed { ballot } => self.on_renewed(from, ballot, now, wall),
+            Message::Leaving => self.failover.on_notice(from, now),
+            Message::LeavingSeen { is_needed } => self.failover.on_notice_answered(from, is_needed, now),
             Message::Inquire { list, group, ballot } => self.on_inquiry(list, group, ballot, now, wall),
             Message::Standing { group, ballot, term, idle_ms } => {
                 let idle = Duration::from_millis(idle_ms);
