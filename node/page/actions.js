@@ -83,7 +83,12 @@ function confirmMove({ volume, node_id: home, standby }) {
   showDialog(`Move ${volume}?`, content, ['Move', (node) => sendOrder(volume, '/v1/moves', { volume, node })]);
 }
 
-const POINT_KINDS = { saved: 'on request', 'before-deletion': 'before a deletion', 'set-aside': 'set aside' };
+const POINT_KINDS = {
+  saved: 'on request',
+  'before-deletion': 'before a deletion',
+  'before-boot': 'before a boot',
+  'set-aside': 'set aside',
+};
 
 function describePoint({ id, at_ms: at, kind, suspect, bytes: size, update }) {
   const time = `${clock(at)} (${duration(now() - at)} ago)`;

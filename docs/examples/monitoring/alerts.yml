@@ -67,6 +67,14 @@ groups:
           summary: "{{ $value }} group(s) of volumes are older on their home than on their standby."
           command: dunlin problems
 
+      - alert: DunlinDataDamaged
+        expr: max(dunlin_problems{reason="data-damaged"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Files have changed without a new size or time, so a disk may be failing."
+          command: dunlin problems
+
       - alert: DunlinCopyCheckFailed
         expr: max(dunlin_problems{reason="check-failed"}) > 0
         for: 1m

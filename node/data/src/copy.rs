@@ -5,6 +5,7 @@
 
 mod age;
 mod apply;
+mod damage;
 mod deletions;
 mod journal;
 mod ledger;
@@ -12,6 +13,7 @@ mod points;
 mod receive;
 mod rehearsal;
 mod reservations;
+mod room;
 mod tally;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -71,6 +73,22 @@ enum DuePoint {
     Reserved,
 }
 
+/// The knowledge and the decisions of the agent that receives a stream.
+pub trait StreamContext: Sync {
+    /// The id of the boot in which the sender's host runs, if it has told that.
+    fn home_boot(&self) -> Option<&str> {
+        None
+    }
+
+    /// Deletes a point of the copy's history, if that can spare one.
+    fn make_room(&self) {}
+
+    /// Learns that a set-aside point has the good versions of damaged files.
+    fn on_damage(&self) {}
+}
+
+impl StreamContext for () {}
+
 /// The copy of one group, and its history. Only one may exist for a folder.
 #[derive(Debug)]
 pub struct GroupCopy {
@@ -85,6 +103,9 @@ pub struct GroupCopy {
     reservations: Mutex<VecDeque<Reservation>>,
     ledger: Mutex<Ledger>,
     history_error: Mutex<Option<String>>,
+    failures: Mutex<room::Failures>,
+    /// The boot of the home from which the last cut is, if this process has received that.
+    home_boot: Mutex<Option<String>>,
     tail_obstacle: Mutex<Option<String>>,
     freeze_cause: Mutex<Option<String>>,
     /// The number of threads that wait in [`Self::take_files`].
@@ -134,6 +155,8 @@ impl GroupCopy {
             reservations: Mutex::default(),
             ledger: Mutex::new(ledger),
             history_error: Mutex::default(),
+            failures: Mutex::default(),
+            home_boot: Mutex::default(),
             tail_obstacle: Mutex::default(),
             freeze_cause: Mutex::default(),
             waiting: AtomicUsize::new(0),
@@ -187,18 +210,33 @@ impl GroupCopy {
         &self,
         roots: &[CopiedRoot],
         last_point: Option<PointKind>,
+        channel: Channel,
+        seal: impl FnOnce(&Cut) -> Result<(), CopyError>,
+    ) -> Result<(), CopyError> {
+        self.receive_in(&(), roots, last_point, channel, seal)
+    }
+
+    /// Does the work of [`Self::receive`] for a copy whose history an agent looks after.
+    ///
+    /// # Errors
+    /// The stream ends early, a file cannot be written, or `seal` fails.
+    pub fn receive_in(
+        &self,
+        context: &dyn StreamContext,
+        roots: &[CopiedRoot],
+        last_point: Option<PointKind>,
         mut channel: Channel,
         seal: impl FnOnce(&Cut) -> Result<(), CopyError>,
     ) -> Result<(), CopyError> {
         // An earlier stream ends as soon as its thread notices that.
         let _stream = lock(&self.stream);
         let result = std::thread::scope(|scope| {
-            self.save_before_deletion()?;
+            self.release_cuts(context)?;
             if let Some(kind) = last_point {
-                self.save_cut(kind)?;
+                self.save_replaced(kind, context)?;
                 lock(&self.deletions).forget()?;
             }
-            Receiver::new(self, &mut channel, roots, last_point.is_some())?.run(scope)?;
+            Receiver::new(self, context, &mut channel, roots, last_point.is_some())?.run(scope)?;
             seal(&self.settle()?)
         });
         let reply = result.as_ref().map_or_else(
@@ -209,7 +247,7 @@ impl GroupCopy {
         drop(channel);
         let _is_dropped_later = self.drop_uncommitted();
         if matches!(result, Err(CopyError::Peer(_))) {
-            self.save_before_deletion()?;
+            self.release_cuts(context)?;
         }
         result.and(told)
     }
@@ -220,9 +258,9 @@ impl GroupCopy {
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
         let _stream = lock(&self.stream);
-        if let Err(error) = self.save_before_deletion() {
+        if let Err(error) = self.save_before_deletion().or_else(|error| self.skip_point(error)) {
             // This copy may be the only one left, so a broken history must not keep it from use.
-            tracing::warn!(folder = ?self.folder, %error, "applies a mass deletion without a point from before it");
+            tracing::warn!(folder = ?self.folder, %error, "applies cuts without the point from before them");
             lock(&self.deletions).forget()?;
         }
         self.settle()

@@ -47,6 +47,9 @@ pub enum CopyError {
     /// A check has found that the copy is not what was sent.
     #[error("the copy of {0:?} was damaged on the standby")]
     Damaged(PathBuf),
+    /// The receiver takes no cuts, because it cannot keep its version of files that the home may have damaged.
+    #[error("{0} may be damaged on the home, and the earlier bytes cannot be saved: {1}")]
+    HoldsGoodVersion(dunlin_gossip::model::ChangedFiles, Box<Self>),
     /// A check has found a change of the original that no event or stamp revealed.
     #[error("{0:?} had changed unnoticed")]
     MissedWrite(PathBuf),

@@ -28,7 +28,7 @@ mod wire;
 mod write_events;
 
 pub use control_group::ControlGroup;
-pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint};
+pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint, StreamContext};
 pub use error::CopyError;
 pub use file_system::{find_slow_file, is_on_network, name_file_system};
 pub use history::backup::{Archive, Depth, Findings, Lock, Permit, Target};

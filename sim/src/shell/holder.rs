@@ -38,7 +38,13 @@ impl World {
     pub(super) fn report_set_aside(&mut self, no: HostNo, group: GroupId) {
         let Some(node) = self.hosts[no as usize].node.as_deref() else { return };
         for (point, _) in find_unlisted(node.view(), group, &self.store(no).list_points(group)) {
-            let point = SetAsidePoint { group, id: point.id, volumes: point.volumes, changes: ChangedFiles::default() };
+            let point = SetAsidePoint {
+                group,
+                id: point.id,
+                volumes: point.volumes,
+                changes: ChangedFiles::default(),
+                is_damage: false,
+            };
             self.feed(no, Input::Copy(Box::new(CopyReport::SetAside(point))));
         }
     }

@@ -225,6 +225,32 @@ fn damaged_copy_and_full_standby_are_problems_until_they_are_mended() {
 }
 
 #[test]
+#[ignore = "takes a minute"]
+fn file_that_the_home_has_damaged_is_a_problem_until_its_point_is_deleted() {
+    if !can_run("file_that_the_home_has_damaged_is_a_problem_until_its_point_is_deleted") {
+        return;
+    }
+    let mut site = start_shop(2);
+    let home = &site.hosts[0];
+    find_point(home, "hourly");
+    home.stop("agent", Signal::SIGKILL);
+    home.sh("f=/var/lib/docker/volumes/shop_data/_data/rows; touch -r $f t; echo One >$f; touch -r t $f; sync -f /");
+    site.cut_power(0);
+    site.boot(0);
+
+    let standby = &site.hosts[1];
+    wait_for_problem(standby, "data-damaged", true);
+    until_shown(standby, &["problems"], r#""shop_data/rows" changed"#);
+    until_shown(standby, &["problems"], "dunlin volume restore shop_data");
+    let id = find_point(standby, "set-aside")["id"].as_str().unwrap().to_owned();
+    run(standby, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "good"]).unwrap();
+    assert_eq!(standby.sh("cat good/rows"), "one");
+    run(standby, "/root", &["volume", "history", "--delete-set-aside", "--yes"]).unwrap();
+    wait_for_problem(standby, "data-damaged", false);
+    find_point(standby, "before-boot");
+}
+
+#[test]
 fn links_pipes_and_odd_names_lead_nowhere_on_either_host() {
     if !can_run("links_pipes_and_odd_names_lead_nowhere_on_either_host") {
         return;

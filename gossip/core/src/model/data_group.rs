@@ -166,6 +166,10 @@ pub struct OldData {
     pub changes: ChangedFiles,
     /// True if it is left in its place because an operator has chosen other data, which may lack its writes.
     pub is_overruled: bool,
+    /// True if `changes` are damaged on the home, and the point has their earlier content.
+    pub is_damage: bool,
+    /// The seconds from its last confirmed cut to its last change, by the times of its files.
+    pub overrun_seconds: Option<u64>,
 }
 
 impl OldData {
@@ -183,6 +187,8 @@ impl OldData {
             base: None,
             changes: ChangedFiles::default(),
             is_overruled: false,
+            is_damage: false,
+            overrun_seconds: None,
         }
     }
 }

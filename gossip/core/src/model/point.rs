@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, Mark, UpdateId, VolumeName};
+use super::{ChangedFiles, GroupId, Mark, UpdateId, VolumeName};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::Wall;
@@ -29,6 +29,9 @@ pub struct Point {
     /// because version 0.3.0 could not list it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub precedes_deletion: bool,
+    /// True for an hourly point that has the last cut from before a boot of the home.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub precedes_boot: bool,
     /// The update or rollback for which it was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub precedes_update: Option<UpdateId>,
@@ -41,6 +44,9 @@ pub struct Point {
     /// The cut of each root. Empty if it is of no cut, or an operator has given its writes up. No peer gets them.
     #[serde(skip)]
     pub marks: PointMarks,
+    /// The files for whose sake it is set aside, because the home has damaged them since. No peer gets them.
+    #[serde(skip)]
+    pub damaged_later: Option<ChangedFiles>,
 }
 
 impl Point {
@@ -53,11 +59,13 @@ impl Point {
             saved_at: at,
             kind,
             precedes_deletion: false,
+            precedes_boot: false,
             precedes_update: None,
             is_suspect: false,
             volumes: Vec::new(),
             bytes: 0,
             marks: PointMarks::new(),
+            damaged_later: None,
         }
     }
 }

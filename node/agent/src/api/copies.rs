@@ -61,6 +61,7 @@ impl Held {
     fn describe(&self, point: &Point) -> PointRow {
         let kind = match point.kind {
             PointKind::Hourly if point.precedes_deletion => "before-deletion",
+            PointKind::Hourly if point.precedes_boot => "before-boot",
             PointKind::Hourly => "hourly",
             PointKind::Last => "saved",
             PointKind::SetAside => "set-aside",

@@ -152,6 +152,8 @@ pub struct SetAsidePoint {
     pub volumes: Vec<VolumeName>,
     /// The files in which it differs from the last ancestor of the live data in that history.
     pub changes: ChangedFiles,
+    /// True if it is no fork: `changes` are damaged on the home, and it has their earlier content.
+    pub is_damage: bool,
 }
 
 /// A copy that no node needs, and that cannot become a point. It may be a fork.

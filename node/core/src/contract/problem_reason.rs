@@ -103,6 +103,8 @@ coded_enum! {
         "autoscale-blocked" => AutoscaleBlocked,
         /// An operator has paused an unfinished rollout.
         "rollout-paused" => RolloutPaused,
+        /// A file has other bytes on its home, at the same size and time. A point has the earlier ones.
+        "data-damaged" => DataDamaged,
         /// A check has found the copy of data wrong. The problem stays until `dunlin volume check` passes.
         "check-failed" => CheckFailed,
         /// The disk of a standby has no room for its copy.

@@ -1,7 +1,8 @@
 //! Notices a mass deletion among the cuts, so that the state from before it becomes a point.
 //!
 //! A deletion may span many cuts, and its first cut may remove one file. So cuts wait in the journal from the first
-//! removal on, for as long as the data shrinks. They are acknowledged as always.
+//! removal on, for as long as the data shrinks. They are acknowledged as always. A cut that may bring
+//! [damage](super::damage) waits for its point in the same way.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use dunlin_gossip::model::{UnfinishedDeletion, VolumeName};
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
+use super::damage::DamagedFile;
 use super::{CopiedRoot, Ledger};
 use crate::blocks::count_bytes;
 use crate::error::{AtPath as _, CopyError};
@@ -60,6 +62,12 @@ impl Amount {
         }
     }
 
+    /// The loss of a file that shrinks to this size. None if it keeps half of its bytes.
+    pub(super) fn of_truncation(file: &Entry, size: u64) -> Option<Self> {
+        let lost = count_bytes(file).checked_sub(size).filter(|lost| *lost > size)?;
+        Some(Self { files: 1, weight: if size == 0 { lost + FILE_WEIGHT } else { lost } })
+    }
+
     /// True if the removal of this much from a root is a mass deletion. The root's copy must still have it.
     fn is_mass(self, root: &CopiedRoot) -> Result<bool, CopyError> {
         if self.files >= MASS_FILES || self.weight >= MASS_BYTES {
@@ -87,14 +95,27 @@ impl Position {
     }
 }
 
+/// Why cuts wait for a point. The default is a mass deletion alone.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Reasons {
+    /// True if there is no mass deletion.
+    pub(super) is_precaution: bool,
+    /// True if the first of them follows a boot of the home.
+    pub(super) follows_boot: bool,
+    pub(super) damaged: Vec<DamagedFile>,
+}
+
 /// The last mass deletion, as the disk has it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct MassDeletion {
     before: Position,
-    /// None while the state from before is not saved. No later cut is applied until then.
+    /// None while the state from before is not saved. No later cut is applied until then. Empty if it was given up.
     point: Option<String>,
     is_over: bool,
     has_later_writes: bool,
+    /// Reset once the point is saved. Version 0.4.0 saves it as for a deletion.
+    #[serde(default)]
+    reasons: Reasons,
 }
 
 /// A run of cuts that shrink the data.
@@ -170,6 +191,10 @@ impl Deletions {
     /// The cut that has to become a point before any later one is applied.
     pub(super) fn find_unsaved(&self) -> Option<Position> {
         self.last.as_ref().filter(|last| last.point.is_none()).map(|last| last.before)
+    }
+
+    pub(super) fn find_reasons(&self) -> Reasons {
+        self.last.as_ref().map(|last| last.reasons.clone()).unwrap_or_default()
     }
 
     pub(super) fn find_unfinished(&self) -> Option<UnfinishedDeletion> {
@@ -287,11 +312,35 @@ impl Deletions {
             point: None,
             is_over: false,
             has_later_writes: run.has_writes || unsaved.is_some(),
+            reasons: Reasons { is_precaution: false, ..self.find_reasons() },
         })
     }
 
+    /// Has the first cut of a stream wait for a point, if it follows a boot or damages files. Follows [`Self::on_cut`].
+    pub(super) fn demand_precaution(
+        &mut self,
+        follows_boot: bool,
+        damaged: Vec<DamagedFile>,
+        ledger: &Ledger,
+    ) -> Result<(), CopyError> {
+        let is_saved = self.find_unfinished().is_some_and(|it| !it.has_later_writes && !it.point.is_empty());
+        if damaged.is_empty() && (is_saved || !follows_boot) {
+            return Ok(());
+        }
+
+        let reasons = Reasons { is_precaution: self.find_unsaved().is_none(), follows_boot, damaged };
+        if !reasons.is_precaution {
+            return self.update(|last| last.reasons = reasons);
+        }
+        let before = Position::of_last_cut(ledger);
+        self.store(MassDeletion { before, point: None, is_over: true, has_later_writes: true, reasons })
+    }
+
     pub(super) fn record_point(&mut self, id: String) -> Result<(), CopyError> {
-        self.update(|last| last.point = Some(id))
+        self.update(|last| {
+            last.point = Some(id);
+            last.reasons = Reasons::default();
+        })
     }
 
     /// Forgets the deletions in a copy that is given up or replaced.
@@ -313,5 +362,19 @@ impl Deletions {
         AtomicFile::new(&self.file).private().write(&bytes, Durability::New).at(&self.file)?;
         self.last = Some(deletion);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_keeps_its_bytes_and_reads_those_of_the_fourth_release() {
+        let released = r#"{"before":{"epoch":1,"offset":2,"at":3},"point":null,"is_over":true,"has_later_writes":true"#;
+        let mut record: MassDeletion = serde_json::from_str(&format!("{released}}}")).unwrap();
+        record.reasons.damaged.push(DamagedFile { root: VolumeName("v".into()), path: Path::new("a").into() });
+        let added = r#","reasons":{"is_precaution":false,"follows_boot":false,"damaged":[{"root":"v","path":[97]}]}}"#;
+        assert_eq!(serde_json::to_string(&record).unwrap(), [released, added].concat());
     }
 }

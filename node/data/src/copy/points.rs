@@ -11,6 +11,9 @@ use dunlin_gossip::time::{Wall, millis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::damage::name_files;
+use super::deletions::Reasons;
+use super::room::RESCUED;
 use super::{Cut, DuePoint, Files, GroupCopy, lock};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
@@ -70,7 +73,8 @@ impl GroupCopy {
         if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
             return Ok(());
         }
-        match self.save_point(kind) {
+        let saved = if kind == PointKind::Hourly { self.save_hourly() } else { self.save_point(kind) };
+        match saved {
             Err(CopyError::Cancelled) if kind == PointKind::Hourly => Ok(()),
             Ok(_) | Err(CopyError::Incomplete) => Ok(()),
             Err(error) => Err(error),
@@ -121,11 +125,27 @@ impl GroupCopy {
     pub(super) fn save_due(&self, history: &mut History, due: DuePoint) -> Result<(), CopyError> {
         let DuePoint::BeforeDeletion(before) = due else { return self.save_first_reserved(history) };
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
-        let roots = list_protected(&cut);
-        let new =
-            Point { precedes_deletion: true, marks: cut.list_marks(), ..Point::new(before.at, PointKind::Hourly) };
-        let Point { id, volumes, .. } = history.save(new, &self.host, &roots, &|| false)?;
-        tracing::info!(?volumes, point = id, "many files were deleted; a point has the state from before");
+        let Reasons { is_precaution, follows_boot, damaged } = lock(&self.deletions).find_reasons();
+        let new = Point {
+            precedes_deletion: !is_precaution,
+            precedes_boot: follows_boot,
+            marks: cut.list_marks(),
+            ..Point::new(before.at, PointKind::Hourly)
+        };
+
+        // A first cut that finds no room demands the same points again with each stream.
+        let mut earlier = history.list_points()?;
+        earlier.retain(|point| point.at == before.at && point.volumes.len() == list_protected(&cut).len());
+        let id = match earlier.iter().find(|point| is_precaution && point.precedes_boot == follows_boot) {
+            Some(point) => point.id.clone(),
+            None => history.save(new, &self.host, &list_protected(&cut), &|| false)?.id,
+        };
+        tracing::info!(folder = ?self.folder, point = id, is_precaution, "a point has the files that a cut replaces");
+        if !damaged.is_empty() && earlier.iter().all(|point| point.damaged_later.is_none()) {
+            let files = name_files(&damaged);
+            tracing::warn!(%files, "the home has other bytes at the same size and time; sets the earlier ones aside");
+            history.set_aside(&id, &self.host, Some(files))?;
+        }
         lock(&self.deletions).record_point(id)
     }
 
@@ -154,10 +174,11 @@ impl GroupCopy {
         lock(&self.deletions).find_unfinished()
     }
 
-    /// True if the last cut is from the middle of a mass deletion.
+    /// True if the last cut is from the middle of a mass deletion, whose point was not given up.
     #[must_use]
     pub fn is_half_deleted(&self) -> bool {
-        lock(&self.deletions).is_under_way()
+        let deletions = lock(&self.deletions);
+        deletions.is_under_way() && deletions.find_unfinished().is_none_or(|deletion| !deletion.point.is_empty())
     }
 
     /// True if the last cut is only a part of the point from before its deletion. A point of it would hide that one.
@@ -203,6 +224,7 @@ impl GroupCopy {
     /// # Errors
     /// The repository cannot be written.
     pub fn remove_points(&self, ids: &[String]) -> Result<(), CopyError> {
+        lock(&self.failures).full = None;
         self.change_history(|history| history.remove(ids))
     }
 
@@ -214,6 +236,7 @@ impl GroupCopy {
         if matches!(self.history.try_lock(), Err(TryLockError::WouldBlock)) {
             return Ok(());
         }
+        lock(&self.failures).full = None;
         self.change_history(|history| if Arc::strong_count(&self.pins) > 1 { Ok(()) } else { history.remove(ids) })
     }
 
@@ -222,7 +245,7 @@ impl GroupCopy {
     /// # Errors
     /// The point is gone, or the repository cannot be written.
     pub fn set_aside(&self, id: &str) -> Result<Point, CopyError> {
-        self.change_history(|history| history.set_aside(id, &self.host))
+        self.change_history(|history| history.set_aside(id, &self.host, None))
     }
 
     /// The files in which a point differs from another. Without another, these are all its files.
@@ -259,7 +282,7 @@ impl GroupCopy {
     /// The last trouble with the history.
     #[must_use]
     pub fn history_error(&self) -> Option<String> {
-        lock(&self.history_error).clone()
+        self.describe_skipped().or_else(|| lock(&self.history_error).clone())
     }
 
     /// Sets the trouble with the history, of which the sender learns with each cut.
@@ -273,7 +296,7 @@ impl GroupCopy {
     /// The folder cannot be read or deleted.
     pub fn delete_if_empty(&self) -> Result<(), CopyError> {
         let (Ok(_stream), Ok(_history)) = (self.stream.try_lock(), self.history.try_lock()) else { return Ok(()) };
-        if self.has_copy() || !self.points()?.is_empty() {
+        if self.has_copy() || !self.points()?.is_empty() || self.folder.join(RESCUED).exists() {
             return Ok(());
         }
         dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder)
@@ -297,8 +320,15 @@ impl GroupCopy {
     /// There is no whole cut, the repository cannot be written, or a promotion goes first.
     pub fn pin_point(&self, kind: PointKind) -> Result<PinnedPoint, CopyError> {
         let pin = Arc::clone(&self.pins);
-        let point = self.save_point(kind)?;
-        Ok(PinnedPoint { point, history: History::open(&self.history_folder())?, _pin: pin })
+        match self.save_point(kind) {
+            Ok(point) => Ok(PinnedPoint { point, history: History::open(&self.history_folder())?, _pin: pin }),
+            Err(error @ CopyError::NoRoom(_)) => {
+                // The pin has kept the packs of the unfinished point.
+                drop(pin);
+                self.remove_points_if_idle(&[]).and(Err(error))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Flags the points since both sides were last compared whole.
@@ -319,7 +349,16 @@ impl GroupCopy {
     ) -> Result<T, CopyError> {
         let _alone = lock(&self.history);
         self.create_folder()?;
-        change(&mut History::open(&self.history_folder())?)
+        let mut history = History::open(&self.history_folder())?;
+        let result = change(&mut history);
+        // The packs of a point that does not fit would take the room of the copy.
+        if matches!(result, Err(CopyError::NoRoom(_)))
+            && Arc::strong_count(&self.pins) == 1
+            && let Err(error) = history.remove(&[])
+        {
+            tracing::warn!(folder = ?self.folder, %error, "cannot free the room of an unfinished point");
+        }
+        result
     }
 }
 

@@ -13,12 +13,13 @@ use dunlin_gossip::hash::mix;
 use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
+use super::damage::FirstCut;
 use super::deletions::Counts;
 use super::journal::{JournalWriter, Record};
 use super::ledger::Ledger;
 use super::rehearsal::Rehearsal;
 use super::tally::Tally;
-use super::{CopiedRoot, Cut, GroupCopy, Member, lock};
+use super::{CopiedRoot, Cut, GroupCopy, Member, StreamContext, lock};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
@@ -58,6 +59,7 @@ fn bind_to_boot(token: u64) -> Option<u64> {
 
 pub(super) struct Receiver<'a> {
     copy: &'a GroupCopy,
+    context: &'a dyn StreamContext,
     /// The thread that saves the state from before a mass deletion, while the stream goes on.
     saving: Option<ScopedJoinHandle<'a, Result<(), CopyError>>>,
     /// True if a point has the last cut.
@@ -70,6 +72,8 @@ pub(super) struct Receiver<'a> {
     is_whole: Vec<bool>,
     rehearsals: Vec<Rehearsal>,
     tallies: Vec<Tally>,
+    /// One for each root, until the first cut is judged.
+    first_cuts: Vec<FirstCut>,
     counts_at_gap: Counts,
     /// True if the sender is of a version that has tails.
     knows_tails: bool,
@@ -93,6 +97,7 @@ pub(super) struct Receiver<'a> {
 impl<'a> Receiver<'a> {
     pub(super) fn new(
         copy: &'a GroupCopy,
+        context: &'a dyn StreamContext,
         channel: &'a mut Channel,
         roots: &'a [CopiedRoot],
         is_saved: bool,
@@ -102,6 +107,7 @@ impl<'a> Receiver<'a> {
         let members = || cut.iter().flat_map(|cut| &cut.members);
         Ok(Self {
             copy,
+            context,
             saving: None,
             is_saved,
             devices: list_devices(roots),
@@ -111,6 +117,7 @@ impl<'a> Receiver<'a> {
             is_whole: roots.iter().map(|root| members().any(|it| it.root.staging == root.staging)).collect(),
             rehearsals: roots.iter().map(|_| Rehearsal::default()).collect(),
             tallies: roots.iter().map(|_| Tally::default()).collect(),
+            first_cuts: roots.iter().map(|_| FirstCut::default()).collect(),
             counts_at_gap: Counts::default(),
             knows_tails: false,
             unapplied: Unapplied::default(),
@@ -178,7 +185,7 @@ impl<'a> Receiver<'a> {
                     self.reply(&Reply::Done)?;
                 }
                 Command::Summarize => {
-                    self.copy.save_before_deletion()?;
+                    self.copy.release_cuts(self.context)?;
                     self.copy.catch_up(&mut self.copy.take_files())?;
                     let root = self.staging().find(Path::new(""))?.ok_or(CopyError::Protocol)?;
                     let summary = Summary::of(&root, &label(self.staging(), Path::new("")))?;
@@ -202,14 +209,15 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Starts to save the state from before a mass deletion. A failure ends the stream, because a takeover would fail.
+    /// Starts to save the point that cuts wait for. The stream ends if they cannot go on.
     fn keep_saving(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
         if let Some(saving) = self.saving.take_if(|saving| saving.is_finished()) {
             saving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
         let copy = self.copy;
+        let context = self.context;
         if self.saving.is_none() && lock(&copy.deletions).find_unsaved().is_some() {
-            self.saving = Some(Builder::new().spawn_scoped(scope, || copy.save_before_deletion()).at(&copy.folder)?);
+            self.saving = Some(Builder::new().spawn_scoped(scope, || copy.release_cuts(context)).at(&copy.folder)?);
         }
         Ok(())
     }
@@ -226,10 +234,18 @@ impl<'a> Receiver<'a> {
     fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
         self.rehearsals[self.selected].check(&self.stagings[self.selected], &change)?;
         // A block that cannot be unpacked would make each replay of the journal fail.
-        if let Command::WritePacked { size, .. } = change {
-            self.unpacker.unpack(payload, size).map_err(|_| CopyError::Protocol)?;
-        }
+        let block = match change {
+            Command::WritePacked { size, .. } => {
+                self.unpacker.unpack(payload, size).map_err(|_| CopyError::Protocol)?
+            }
+            _ => payload,
+        };
         let root = &self.roots[self.selected];
+        if root.is_protected
+            && let Some(first_cut) = self.first_cuts.get_mut(self.selected)
+        {
+            first_cut.inspect(&change, block, &self.stagings[self.selected])?;
+        }
         if root.is_protected && !self.is_saved {
             self.tallies[self.selected].count(&change, root, &self.stagings[self.selected], self.copy)?;
         }
@@ -275,8 +291,14 @@ impl<'a> Receiver<'a> {
         if let Some((place, _)) = self.devices.iter().find(|(place, device)| find_device(place) != *device) {
             return Err(CopyError::Replaced(place.to_path_buf()));
         }
-        self.tallies.iter_mut().for_each(Tally::on_cut);
-        lock(&self.copy.deletions).on_cut(self.roots)
+        for (tally, root) in self.tallies.iter_mut().zip(self.roots) {
+            tally.on_cut(root, self.copy);
+        }
+        lock(&self.copy.deletions).on_cut(self.roots)?;
+        if self.first_cuts.is_empty() {
+            return Ok(());
+        }
+        self.copy.judge_first_cut(std::mem::take(&mut self.first_cuts), self.roots, self.context.home_boot())
     }
 
     /// Returns once a cut is on the disk, and has room to be applied.
@@ -288,6 +310,7 @@ impl<'a> Receiver<'a> {
             }
         }
         self.journal.commit(&cut)?;
+        *lock(&self.copy.home_boot) = self.context.home_boot().map(str::to_owned);
         let mut ledger = lock(&self.copy.ledger);
         ledger.cut = Some(cut);
         ledger.unapplied.end = self.journal.length();

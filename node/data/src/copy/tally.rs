@@ -1,4 +1,4 @@
-//! Counts what a cut removes and writes, for [`Deletions`](super::Deletions).
+//! Counts what a cut removes, truncates and writes, for [`Deletions`](super::Deletions).
 //!
 //! A tail repeats blocks, and carries files that live for a moment. Neither may look like growth or like a deletion.
 
@@ -12,8 +12,8 @@ use super::deletions::{Amount, FILE_WEIGHT};
 use super::{CopiedRoot, GroupCopy, lock};
 use crate::error::CopyError;
 use crate::staging::Staging;
-use crate::tree::rebase;
-use crate::wire::{Command, Kind, WirePath};
+use crate::tree::{Entry, rebase, remove_below};
+use crate::wire::{Command, Kind};
 
 /// The most entries and blocks that are remembered.
 const MAX_WRITTEN: usize = 100_000;
@@ -25,13 +25,17 @@ pub(super) struct Tally {
     written: BTreeMap<(PathBuf, Option<u64>), u64>,
     /// Digests of the entries that the coming cut has removed.
     removed: HashSet<u64>,
+    /// The losses of the files that the coming cut truncates. A file that is being rewritten grows back before its end.
+    truncated: BTreeMap<PathBuf, Amount>,
+    /// Digests of the files whose truncations are counted, and may still wait in the journal.
+    counted: HashSet<u64>,
     open: PathBuf,
     /// The old and new paths of the folders whose renames may still wait in the journal.
     renames: Vec<(PathBuf, PathBuf)>,
 }
 
-fn digest(path: &WirePath) -> u64 {
-    hash64(path.as_ref().as_os_str().as_bytes())
+fn digest(path: &Path) -> u64 {
+    hash64(path.as_os_str().as_bytes())
 }
 
 impl Tally {
@@ -46,11 +50,12 @@ impl Tally {
             Command::Remove(path) => {
                 let was_written = self.written.contains_key(&(PathBuf::from(path.clone()), None));
                 lock(&copy.deletions).undo_write(&root.name, self.forget_writes(path.as_ref()));
-                if !self.removed.insert(digest(path)) {
+                remove_below(&mut self.truncated, path.as_ref());
+                if !self.removed.insert(digest(path.as_ref())) {
                     return Ok(());
                 }
 
-                let found = staging.find(&self.undo_renames(path.as_ref()))?.or(staging.find(path.as_ref())?);
+                let found = self.find(path.as_ref(), staging)?;
                 let amount = found.map(|entry| Amount::measure(&entry, &root.staging, |_| false)).transpose()?;
                 if amount.is_some() || !was_written {
                     lock(&copy.deletions).on_removal(&root.name, amount, &lock(&copy.ledger));
@@ -63,6 +68,13 @@ impl Tally {
             }
             Command::Open(path, _) | Command::HardLink { path, .. } => {
                 self.open = path.clone().into();
+                if let Command::Open(_, Kind::File { size }) = change
+                    && self.record_size(*size, staging)?
+                    && *size == 0
+                {
+                    return Ok(());
+                }
+
                 // A removal changes the time of its folder.
                 let files = u64::from(!matches!(change, Command::Open(_, Kind::Folder)));
                 if self.record_write(None, files * FILE_WEIGHT) {
@@ -77,6 +89,18 @@ impl Tally {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Returns true if a new size truncates the open file.
+    fn record_size(&mut self, size: u64, staging: &Staging) -> Result<bool, CopyError> {
+        self.truncated.remove(&self.open);
+        let name = digest(&self.open);
+        if self.counted.contains(&name) || self.removed.contains(&name) || self.truncated.len() == MAX_WRITTEN {
+            return Ok(false);
+        }
+        let loss = self.find(&self.open, staging)?.and_then(|file| Amount::of_truncation(&file, size));
+        self.truncated.extend(loss.map(|loss| (self.open.clone(), loss)));
+        Ok(loss.is_some())
     }
 
     /// Returns false if the coming cut has written that part of the open entry already.
@@ -96,15 +120,26 @@ impl Tally {
         below.iter().filter_map(|key| self.written.remove(key)).sum()
     }
 
-    fn undo_renames(&self, path: &Path) -> PathBuf {
-        self.renames.iter().rfold(path.to_owned(), |path, (from, to)| rebase(&path, to, from))
+    /// Opens an entry of the copy, which may still have its path from before some renames.
+    fn find(&self, path: &Path, staging: &Staging) -> Result<Option<Entry>, CopyError> {
+        let earlier = self.renames.iter().rfold(path.to_owned(), |path, (from, to)| rebase(&path, to, from));
+        match staging.find(&earlier)? {
+            None if earlier != path => staging.find(path),
+            found => Ok(found),
+        }
     }
 
-    pub(super) fn on_cut(&mut self) {
-        *self = Self { renames: std::mem::take(&mut self.renames), ..Self::default() };
+    pub(super) fn on_cut(&mut self, root: &CopiedRoot, copy: &GroupCopy) {
+        for (path, loss) in std::mem::take(&mut self.truncated) {
+            self.counted.insert(digest(&path));
+            lock(&copy.deletions).on_removal(&root.name, Some(loss), &lock(&copy.ledger));
+        }
+        self.written.clear();
+        self.removed = HashSet::new();
     }
 
     pub(super) fn on_applied(&mut self) {
         self.renames.clear();
+        self.counted = HashSet::new();
     }
 }

@@ -15,6 +15,11 @@ impl GroupCopy {
         self.catch_up(&mut self.take_files()).unwrap();
     }
 
+    /// Works as if the home had confirmed the last cut for an hour.
+    pub(crate) fn let_files_rest(&self) {
+        lock(&self.ledger).cut.as_mut().unwrap().at.0 += 3_600_000;
+    }
+
     /// Keeps further cuts in the journal, as the saving of a point does.
     pub(crate) fn hold(&self) -> impl Sized {
         self.take_files()

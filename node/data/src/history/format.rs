@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dunlin_gossip::model::{PointMarks, UpdateId, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, PointMarks, UpdateId, VolumeName};
 use dunlin_gossip::time::Wall;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
@@ -305,6 +305,8 @@ fn join_raw(text: &str, raw: Option<&Base64>) -> Vec<u8> {
 
 /// The tag for [`Point::precedes_deletion`].
 const BEFORE_DELETION: &str = "before-deletion";
+/// The tag for [`Point::precedes_boot`].
+const BEFORE_BOOT: &str = "before-boot";
 
 /// A snapshot. A point's own facts are tags, because restic drops unknown fields when it copies a snapshot.
 #[derive(Serialize, Deserialize)]
@@ -319,6 +321,8 @@ pub(super) struct Snapshot {
     /// The cuts of a point's roots. They are too long for a tag, and a copy of the snapshot does not need them.
     #[serde(default, rename = "dunlin_marks", skip_serializing_if = "PointMarks::is_empty")]
     marks: PointMarks,
+    #[serde(default, rename = "dunlin_damaged_later", skip_serializing_if = "Option::is_none")]
+    damaged_later: Option<ChangedFiles>,
     /// The summary of a cluster's backup.
     #[serde(default, rename = "dunlin", skip_serializing_if = "Option::is_none")]
     pub(super) summary: Option<serde_json::Value>,
@@ -332,6 +336,7 @@ impl Snapshot {
             format!("bytes={}", point.bytes),
         ];
         tags.extend(point.precedes_deletion.then(|| BEFORE_DELETION.to_owned()));
+        tags.extend(point.precedes_boot.then(|| BEFORE_BOOT.to_owned()));
         tags.extend(point.precedes_update.map(|update| format!("before-update={}", update.0)));
         Self {
             time: Time::from_wall(point.at),
@@ -340,6 +345,7 @@ impl Snapshot {
             hostname: host.to_owned(),
             tags,
             marks: point.marks.clone(),
+            damaged_later: point.damaged_later.clone(),
             summary: None,
         }
     }
@@ -354,6 +360,7 @@ impl Snapshot {
             hostname,
             tags: Vec::new(),
             marks: PointMarks::new(),
+            damaged_later: None,
             summary: Some(summary),
         }
     }
@@ -369,11 +376,13 @@ impl Snapshot {
             saved_at: Wall(find_number("saved=")?),
             kind: kinds.find(|kind| self.tags.iter().any(|tag| tag == format_kind(*kind)))?,
             precedes_deletion: self.tags.iter().any(|tag| tag == BEFORE_DELETION),
+            precedes_boot: self.tags.iter().any(|tag| tag == BEFORE_BOOT),
             precedes_update: find_number("before-update=").map(UpdateId),
             is_suspect: false,
             volumes: names.map(|name| Some(VolumeName(name?.to_owned()))).collect::<Option<_>>()?,
             bytes: find_number("bytes=")?,
             marks: self.marks.clone(),
+            damaged_later: self.damaged_later.clone(),
         })
     }
 

@@ -20,6 +20,7 @@ mod save;
 mod storage;
 #[cfg(test)]
 mod tests;
+pub(crate) mod witness;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -37,6 +38,7 @@ use self::crypto::draw_random;
 use self::format::{Id, Snapshot};
 pub(crate) use self::read::send_volumes;
 use self::repository::{DATA, INDEX, Location, Repository, SNAPSHOTS};
+pub(crate) use self::save::Room;
 pub use self::storage::{FolderStorage, Storage};
 use crate::error::{AtPath as _, CopyError};
 
@@ -218,10 +220,26 @@ impl History {
     }
 
     /// Adds a set-aside point with the files of another. It keeps that one's time of save, on which later saves rely.
-    pub(crate) fn set_aside(&mut self, id: &str, host: &str) -> Result<Point, CopyError> {
+    pub(crate) fn set_aside(
+        &mut self,
+        id: &str,
+        host: &str,
+        damaged_later: Option<ChangedFiles>,
+    ) -> Result<Point, CopyError> {
         let original = self.list_points()?.into_iter().find(|point| point.id == id);
-        let original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
-        let point = Point { kind: PointKind::SetAside, precedes_deletion: false, precedes_update: None, ..original };
+        let mut original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
+        if damaged_later.is_some() {
+            // It must not pass for the point that keeps a fork.
+            original.marks.clear();
+        }
+        let point = Point {
+            kind: PointKind::SetAside,
+            precedes_deletion: false,
+            precedes_boot: false,
+            precedes_update: None,
+            damaged_later,
+            ..original
+        };
         let tree = self.load_snapshot(parse_id(id)?)?.tree;
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?.to_string();
         if point.is_suspect {

@@ -25,6 +25,24 @@ const MAX_FILE: u64 = 16 << 40;
 const MAX_TREE: usize = 1 << 31;
 /// A ctime can repeat within a tick, so it counts only if it was this much older than the save that recorded it.
 const SETTLED_MILLIS: u64 = 3_000;
+/// The most [`Room::margin`]: a few times the size at which a journal is emptied.
+const MAX_MARGIN: u64 = 1 << 30;
+
+/// The room on the disk of a history, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Room {
+    pub(crate) free: u64,
+    /// An hourly point leaves this much above the disk's reserve, for the cuts that arrive during its save.
+    pub(crate) margin: u64,
+}
+
+impl Room {
+    pub(crate) fn measure(folder: &Path) -> Result<Self, CopyError> {
+        let disk = rustix::fs::statvfs(folder).at(folder)?;
+        let margin = (disk.f_blocks / 100).saturating_mul(disk.f_frsize).min(MAX_MARGIN);
+        Ok(Self { free: disk.f_bavail.saturating_mul(disk.f_frsize), margin })
+    }
+}
 
 pub(super) fn read_clock() -> Wall {
     Wall(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64))
@@ -40,7 +58,10 @@ pub(super) fn save_roots(
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<(Id, u64), CopyError> {
     let roots = sort_roots(roots)?;
-    let store = Store::open(repository, kind != PointKind::Hourly, is_cancelled)?;
+    let mut store = Store::open(repository, kind != PointKind::Hourly, is_cancelled)?;
+    if kind == PointKind::Hourly {
+        store.margin = Room::measure(&repository.location.label)?.margin as usize;
+    }
     let mut saver = Saver {
         path: PathBuf::from("/"),
         top: Folder::new(&store.index, previous.map(|(tree, _)| tree)),
@@ -82,6 +103,8 @@ pub(super) struct Store<'a> {
     pub(super) index: Index<'a>,
     /// True if a stored chunk counts only once it is verified. Trees always do.
     verifies_data: bool,
+    /// The bytes that stay free above the disk's reserve.
+    margin: usize,
     is_cancelled: &'a dyn Fn() -> bool,
     compressor: Compressor<'static>,
     /// The open pack for each type of blob.
@@ -105,6 +128,7 @@ impl<'a> Store<'a> {
             repository,
             index,
             verifies_data,
+            margin: 0,
             is_cancelled,
             compressor: Compressor::new(LEVEL).at(&repository.location.label)?,
             packs: Default::default(),
@@ -167,7 +191,7 @@ impl<'a> Store<'a> {
 
     fn flush(&mut self, kind: BlobType) -> Result<(), CopyError> {
         let pack = &mut self.packs[kind as usize];
-        self.repository.check_room(pack.bytes.len())?;
+        self.repository.check_room(pack.bytes.len() + self.margin)?;
         pack.flush(self.repository)
     }
 

@@ -408,7 +408,7 @@ fn set_aside_point_keeps_its_marks_and_files_after_the_original_is_dismissed_and
         ..Point::new(Wall(START), PointKind::Hourly)
     };
     let original = [fixture.history.save(new, "oslo", &roots, &|| false).unwrap().id];
-    let kept = fixture.history.set_aside(&original[0], "oslo").unwrap();
+    let kept = fixture.history.set_aside(&original[0], "oslo", None).unwrap();
 
     fixture.history.dismiss(&original).unwrap();
     let marked = fixture.history.list_points().unwrap().into_iter().filter(|point| !point.marks.is_empty());

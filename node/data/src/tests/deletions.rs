@@ -27,7 +27,7 @@ fn start(files: u32) -> (Hosts, Sender, Tree) {
 }
 
 /// Ends the stream, and restores each point.
-fn restore_points(hosts: &mut Hosts, sender: Sender) -> Vec<Tree> {
+pub(super) fn restore_points(hosts: &mut Hosts, sender: Sender) -> Vec<Tree> {
     drop(sender);
     hosts.join();
     let mut trees = Vec::new();
@@ -48,6 +48,55 @@ fn deletion_over_many_cuts_leaves_one_point_with_all_files() {
     }
     assert!(restore_points(&mut hosts, sender) == [whole]);
     hosts.assert_same();
+}
+
+fn empty_files(hosts: &Hosts, numbers: Range<u32>) {
+    for number in numbers {
+        File::create(hosts.path(&format!("original/{number}"))).unwrap();
+    }
+}
+
+#[test]
+fn truncation_over_many_cuts_leaves_one_point_with_all_content() {
+    let (mut hosts, mut sender, whole) = start(300);
+    for numbers in [0..1, 1..40, 40..80, 80..120] {
+        empty_files(&hosts, numbers);
+        make_cut(&mut sender);
+    }
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+    hosts.assert_same();
+}
+
+#[test]
+fn truncation_of_the_largest_file_leaves_a_point() {
+    let (mut hosts, mut sender, _) = start(3);
+    let table = write_blocks(&hosts.path("original/table"), 50);
+    make_cut(&mut sender);
+    let whole = hosts.describe_copy();
+    table.set_len(BLOCK).unwrap();
+    make_cut(&mut sender);
+    assert!(restore_points(&mut hosts, sender) == [whole]);
+}
+
+#[test]
+fn files_that_are_rewritten_within_a_cut_leave_no_point() {
+    let (mut hosts, mut sender, _) = start(120);
+    empty_files(&hosts, 0..120);
+    sender.send_changes().unwrap();
+    create_files(&hosts, 0..120);
+    make_cut(&mut sender);
+    assert_eq!(restore_points(&mut hosts, sender).len(), 0);
+}
+
+#[test]
+fn truncation_that_waits_in_the_journal_counts_once() {
+    let (mut hosts, mut sender, _) = start(10);
+    for _ in 0..4 {
+        let_stamps_settle();
+        empty_files(&hosts, 0..3);
+        make_cut(&mut sender);
+    }
+    assert_eq!(restore_points(&mut hosts, sender).len(), 0);
 }
 
 #[test]

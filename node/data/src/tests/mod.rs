@@ -3,6 +3,7 @@
 mod checks;
 mod copies;
 mod cuts;
+mod damage;
 mod deletions;
 mod disks;
 mod exact;

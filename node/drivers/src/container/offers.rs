@@ -50,6 +50,9 @@ pub struct Offer {
     /// True if the home can leave out a new root that the other node cannot take. Version 0.3.0 cannot.
     #[serde(default)]
     pub may_exclude: bool,
+    /// The id of the boot in which the offering host runs. Version 0.4.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<String>,
     /// Describes how the engine maps the users of containers to those of the host. Empty if it does not.
     user_mapping: String,
     roots: Vec<OfferedRoot>,
@@ -363,6 +366,7 @@ impl Drivers {
             moving,
             may_replace: transfer.may_replace,
             may_exclude: false,
+            boot: crate::keeper::record::boot_id().ok(),
             is_to_itself: false,
             user_mapping,
             roots,
@@ -483,6 +487,7 @@ impl Drivers {
             moving: Some(id),
             may_replace: true,
             may_exclude: false,
+            boot: None,
             is_to_itself: false,
             user_mapping,
             roots,

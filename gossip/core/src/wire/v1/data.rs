@@ -16,5 +16,7 @@ record!(OldData {
         1 => base,
         2 => changes,
         3 => is_overruled,
+        4 => is_damage,
+        5 => overrun_seconds,
     }
 });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_core::contract::{MoveFailure, Transfer};
 use dunlin_core::data::copies::verdict::{Verdict, judge_offer};
 use dunlin_core::data::copies::{Goal, InTheWay, Seal};
-use dunlin_data::{CopiedRoot, Cut, GroupCopy, PointKind};
+use dunlin_data::{CopiedRoot, Cut, GroupCopy, PointKind, StreamContext};
 use dunlin_drivers::{Offer, OfferError};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, VolumeName};
@@ -64,6 +64,29 @@ struct Reception {
     copy_age: Option<Duration>,
     /// Set for the stream of a move.
     seal: Option<Seal>,
+    home_boot: Option<String>,
+}
+
+/// This agent, as the thread of a stream sees it.
+struct Context {
+    copier: Copier,
+    runtime: tokio::runtime::Handle,
+    group: GroupId,
+    home_boot: Option<String>,
+}
+
+impl StreamContext for Context {
+    fn home_boot(&self) -> Option<&str> {
+        self.home_boot.as_deref()
+    }
+
+    fn make_room(&self) {
+        self.runtime.block_on(self.copier.make_room(self.group));
+    }
+
+    fn on_damage(&self) {
+        let _upkeep_repeats_it = self.runtime.block_on(self.copier.report_set_aside(self.group));
+    }
 }
 
 /// The age of a copy's last cut. None unless that is whole, and has all these roots. Blocks.
@@ -159,18 +182,20 @@ impl Copier {
         let measured = roots.clone();
         let copy_age = slot.run(move |copy| Ok(measure_copy_age(copy, &measured))).await?;
         let copy_age = copy_age.filter(|_| last_point.is_none());
-        Ok(Reception { group: offer.group, slot, turn, interrupted, roots, last_point, copy_age, seal })
+        let home_boot = offer.boot.clone();
+        Ok(Reception { group: offer.group, slot, turn, interrupted, roots, last_point, copy_age, seal, home_boot })
     }
 
     /// Takes a stream until it ends. Its sender learns of any error.
     async fn receive(self, reception: Reception, link: Link) {
-        let Reception { group, slot, turn, interrupted, roots, last_point, seal, .. } = reception;
+        let Reception { group, slot, turn, interrupted, roots, last_point, seal, home_boot, .. } = reception;
+        let context = Context { copier: self.clone(), runtime: tokio::runtime::Handle::current(), group, home_boot };
         slot.was_fed.store(true, Ordering::Relaxed);
         let drivers = self.drivers.clone();
         let received = link.run(move |channel| {
             let _turn = turn;
             let record = |cut: &Cut| seal.map_or(Ok(()), |seal| drivers.seal_data(seal, &cut.members));
-            let result = slot.copy.receive(&roots, last_point, channel, record);
+            let result = slot.copy.receive_in(&context, &roots, last_point, channel, record);
             tracing::debug!(?result, "a stream of data has ended");
             result.is_err_and(|error| slot.copy.shares_full_disk(&error))
         });
@@ -178,7 +203,13 @@ impl Copier {
             lacks_room = received => lacks_room == Ok(true),
             () = interrupted => false,
         };
-        if lacks_room && let Err(error) = self.pursue(group, Goal::MakeRoom).await {
+        if lacks_room {
+            self.make_room(group).await;
+        }
+    }
+
+    async fn make_room(&self, group: GroupId) {
+        if let Err(error) = self.pursue(group, Goal::MakeRoom).await {
             tracing::warn!(%group, %error, "cannot make room for a copy");
         }
     }

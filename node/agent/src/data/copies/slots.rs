@@ -125,19 +125,28 @@ impl Copier {
             result = result.and(reached);
         }
         slot.copy.set_history_error(result.as_ref().err().map(ToString::to_string));
+        self.report_set_aside(group).await.and(result)
+    }
 
+    /// Tells the core of the set-aside points that no record lists.
+    pub(super) async fn report_set_aside(&self, group: GroupId) -> Result<(), MoveFailure> {
+        let slot = self.slot(group).await?;
         let points = slot.run(GroupCopy::points).await?;
         for (point, ancestor) in self.ask(move |agent| find_unlisted(agent.node.view(), group, &points)).await? {
             let fork = point.clone();
-            let changes = slot.run(move |copy| copy.compare_points(&fork, ancestor.as_deref())).await;
+            let is_damage = point.damaged_later.is_some();
+            let changes = match point.damaged_later {
+                Some(files) => Ok(files),
+                None => slot.run(move |copy| copy.compare_points(&fork, ancestor.as_deref())).await,
+            };
             let changes = changes.unwrap_or_else(|error| {
                 tracing::warn!(%group, point.id, %error, "cannot name the files of a set-aside point");
                 ChangedFiles::default()
             });
-            let report = CopyReport::SetAside(SetAsidePoint { group, id: point.id, volumes: point.volumes, changes });
-            self.report(Input::Copy(Box::new(report))).await;
+            let point = SetAsidePoint { group, id: point.id, volumes: point.volumes, changes, is_damage };
+            self.report(Input::Copy(Box::new(CopyReport::SetAside(point)))).await;
         }
-        result
+        Ok(())
     }
 
     /// Looks after the copies, for as long as the agent runs.

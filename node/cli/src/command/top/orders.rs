@@ -135,6 +135,7 @@ pub(super) fn describe_point(point: &PointRow, now_ms: u64) -> String {
     let kind = match point.kind.as_str() {
         "saved" => "on request",
         "before-deletion" => "before a deletion",
+        "before-boot" => "before a boot",
         "set-aside" => "set aside",
         kind => kind,
     };

@@ -19,7 +19,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// Spans of time, in hours.
 const DAY: u64 = 24;
 const WEEK: u64 = 7 * DAY;
-/// A full disk leaves this many points from before deletions.
+/// A full disk leaves this many points from before deletions and boots.
 const MIN_DELETION_POINTS: usize = 5;
 
 /// The ages of the points of one history, in hours that this host has seen begin. So a jump of the clock, or a week
@@ -60,7 +60,8 @@ impl Ages {
     /// |---|---|
     /// | hourly | until its successor is an hour old |
     /// | hourly: the last of its hour | until its successor is a day old |
-    /// | hourly: the last of its day in UTC, the oldest, or one before a deletion | until its successor is a week old |
+    /// | hourly: the last of its day in UTC, or the oldest | until its successor is a week old |
+    /// | hourly: before a deletion or a boot | until its successor is a week old |
     /// | hourly: the newest | until the copy has been gone for a week |
     /// | last | for a week |
     /// | last: a cut from before an update | for a week, among the newest [`MAX_UPDATES`] |
@@ -93,7 +94,7 @@ impl Ages {
         let hourly = self.list_hourly(points);
         let brief = hourly.windows(2).skip(1).filter(|pair| self.of(pair[0]) - self.of(pair[1]) < 2 * DAY);
         let (before_deletions, regular): (Vec<&Point>, Vec<&Point>) =
-            brief.map(|pair| pair[0]).partition(|point| point.precedes_deletion);
+            brief.map(|pair| pair[0]).partition(|point| point.precedes_deletion || point.precedes_boot);
 
         if regular.is_empty() && before_deletions.len() > MIN_DELETION_POINTS {
             return before_deletions.into_iter().min_by_key(|point| point.bytes);
@@ -106,7 +107,7 @@ impl Ages {
 const fn choose_span(point: &Point, successor: &Point) -> u64 {
     let hour = point.at.0 / HOUR_MS;
     let next_hour = successor.at.0 / HOUR_MS;
-    if point.precedes_deletion || hour / DAY != next_hour / DAY {
+    if point.precedes_deletion || point.precedes_boot || hour / DAY != next_hour / DAY {
         WEEK
     } else if hour != next_hour {
         DAY

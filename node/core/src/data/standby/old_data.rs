@@ -284,13 +284,13 @@ impl OldDataKeeper {
 
     /// Gives each set-aside point of a copy a record, which makes it a problem. A point of old data has one already.
     fn record_points(&mut self, view: &View, batch: &mut Batch) {
-        for (point, SetAsidePoint { group, volumes, changes, .. }) in core::mem::take(&mut self.points) {
+        for (point, SetAsidePoint { group, volumes, changes, is_damage, .. }) in core::mem::take(&mut self.points) {
             if view.lists_point(group, &point) {
                 continue;
             }
             let id = OldDataId(hash64(point.as_bytes()));
             let members = volumes.into_iter().map(|name| (name, Hlc::default())).collect_map();
-            let old = OldData::new(view.me(), group, members, Fate::SetAside);
+            let old = OldData { is_damage, ..OldData::new(view.me(), group, members, Fate::SetAside) };
             batch.push(write_old_data(id, Some(&OldData { point: Some(point), is_released: true, changes, ..old })));
         }
     }

@@ -198,12 +198,27 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
 
 fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
     let node = home_name(view, old.node);
-    let first = old.members.keys().next()?.to_string();
+    let damaged = old
+        .changes
+        .first
+        .first()
+        .filter(|_| old.is_damage)
+        .and_then(|file| old.members.keys().find(|name| format!("{file}/").starts_with(&format!("{}/", name.0))));
+    let first = damaged.or_else(|| old.members.keys().next())?.to_string();
     let files = if old.changes.count == 0 { String::new() } else { format!(" to {}", old.changes) };
     let (reason, text, remedy) = match (&old.error, &old.point) {
         (Some(error), _) => {
             let text = format!("has old data on {node}, which cannot be put away: {error}");
             (ProblemReason::HistoryFailed, text, "dunlin volume ls".to_string())
+        }
+        (None, Some(point)) if old.is_damage => {
+            let text = format!(
+                "may be damaged: {} changed without a new size or time; {node} keeps the earlier bytes in the point \
+                 {point:.8}",
+                old.changes
+            );
+            let look = format!("dunlin volume restore {first} --point {point:.8} --to FOLDER");
+            (ProblemReason::DataDamaged, text, format!("{look} # copy the good files back, then delete the point"))
         }
         (None, Some(point)) if old.fate == Fate::SetAside => {
             let point = point.get(..8).unwrap_or(point);

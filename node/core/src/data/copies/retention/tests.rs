@@ -125,13 +125,15 @@ fn full_disk_leaves_a_week_of_history_with_each_state_that_lasted_two_days() {
 }
 
 #[test]
-fn point_before_a_deletion_outlasts_a_busy_week_and_a_full_disk() {
+fn point_before_a_deletion_or_a_boot_outlasts_a_busy_week_and_a_full_disk() {
     let mut standby = Standby::default();
     standby.pass_hours(5, Some(PointKind::Hourly));
+    standby.points[2].precedes_boot = true;
     standby.points[4].precedes_deletion = true;
     standby.pass_hours(DAY + 2, Some(PointKind::Hourly));
     standby.fill_disk();
     standby.pass_hours(6 * DAY, Some(PointKind::Hourly));
+    assert!(standby.list_kept().contains(&3));
     assert!(standby.list_kept().contains(&5));
 }
 

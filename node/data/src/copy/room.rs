@@ -1,0 +1,141 @@
+//! Lets a copy go on although its history does not fit. A current copy is worth more than a point that would expire.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Component, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::damage::{DamagedFile, MAX_DAMAGED, name_files};
+use super::{GroupCopy, StreamContext, lock};
+use crate::error::{AtPath as _, CopyError};
+use crate::history::{Point, PointKind, Room};
+use crate::staging::{Staging, check_room};
+
+/// The folder for the good versions of damaged files that no point could take, and the file in it that names them.
+pub(super) const RESCUED: &str = "rescued";
+const NAMES: &str = "names";
+/// For this long, a point that was left out is a problem, and an hourly point is tried again only with more room.
+const HOUR: Duration = Duration::from_hours(1);
+
+/// The recent failures of a history.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    /// When a point was last left out, and the message about that.
+    skipped: Option<(Instant, String)>,
+    /// When an hourly point last lacked room, and the free bytes then. None once a point has gone.
+    pub(super) full: Option<(Instant, u64)>,
+}
+
+impl GroupCopy {
+    /// Saves an hourly point. A save that does not fit reads and writes much, so it is not repeated each minute.
+    pub(super) fn save_hourly(&self) -> Result<Point, CopyError> {
+        let room = Room::measure(&self.folder)?;
+        if lock(&self.failures).full.is_some_and(|(at, free)| at.elapsed() < HOUR && room.free < free + room.margin) {
+            return Err(CopyError::NoRoom(self.history_folder()));
+        }
+        let saved = self.save_point(PointKind::Hourly);
+        lock(&self.failures).full = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
+        saved
+    }
+
+    /// Saves the last cut before a stream replaces it. Only a fork keeps the stream out if it does not fit.
+    pub(super) fn save_replaced(&self, kind: PointKind, context: &dyn StreamContext) -> Result<(), CopyError> {
+        match self.save_making_room(context, || self.save_cut(kind)) {
+            Err(error @ CopyError::NoRoom(_)) if kind != PointKind::SetAside => {
+                self.record_skipped("its data was replaced or removed", &error);
+                Ok(())
+            }
+            saved => saved,
+        }
+    }
+
+    /// Saves the point that cuts wait for. They go on without it if it does not fit, or is a precaution that fails.
+    pub(super) fn release_cuts(&self, context: &dyn StreamContext) -> Result<(), CopyError> {
+        let reasons = lock(&self.deletions).find_reasons();
+        match self.save_making_room(context, || self.save_before_deletion()) {
+            Ok(()) if reasons.damaged.is_empty() => {}
+            Ok(()) => context.on_damage(),
+            Err(error) if reasons.is_precaution || matches!(error, CopyError::NoRoom(_)) => self.skip_point(error)?,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn save_making_room(
+        &self,
+        context: &dyn StreamContext,
+        save: impl Fn() -> Result<(), CopyError>,
+    ) -> Result<(), CopyError> {
+        loop {
+            let saved = save();
+            // A request for room does nothing while the upkeep has the history, so it gets a second chance.
+            if !matches!(saved, Err(CopyError::NoRoom(_)))
+                || !(self.thin_history(context)? || self.thin_history(context)?)
+            {
+                return saved;
+            }
+        }
+    }
+
+    /// Returns true if the history has given up a point.
+    fn thin_history(&self, context: &dyn StreamContext) -> Result<bool, CopyError> {
+        let before = self.change_history(|history| history.list_points())?.len();
+        context.make_room();
+        Ok(self.points()?.len() < before)
+    }
+
+    /// Gives up the point that cuts wait for, unless the good version of a damaged file would be lost with it.
+    pub(super) fn skip_point(&self, cause: CopyError) -> Result<(), CopyError> {
+        let _files = lock(&self.files);
+        let Some(before) = lock(&self.deletions).find_unsaved() else { return Ok(()) };
+        let reasons = lock(&self.deletions).find_reasons();
+        if reasons.damaged.len() >= MAX_DAMAGED {
+            return Err(CopyError::HoldsGoodVersion(name_files(&reasons.damaged), cause.into()));
+        }
+        if reasons.damaged.is_empty() {
+            self.record_skipped(if reasons.is_precaution { "its home's boot" } else { "a mass deletion" }, &cause);
+        } else {
+            self.rescue(&reasons.damaged, &before.at.0.to_string())
+                .map_err(|error| CopyError::HoldsGoodVersion(name_files(&reasons.damaged), error.into()))?;
+        }
+        lock(&self.deletions).record_point(String::new())
+    }
+
+    fn record_skipped(&self, occasion: &str, cause: &CopyError) {
+        tracing::warn!(folder = ?self.folder, %cause, "changes a copy without a point from before {occasion}");
+        let text = format!("no point has the state from before {occasion}: {cause}");
+        lock(&self.failures).skipped = Some((Instant::now(), text));
+    }
+
+    /// Copies files of the copy to a subfolder of [`RESCUED`].
+    fn rescue(&self, files: &[DamagedFile], subfolder: &str) -> Result<(), CopyError> {
+        let rescued = self.folder.join(RESCUED);
+        let disk = File::open(&self.folder).at(&self.folder)?;
+        for root in self.cut().ok_or(CopyError::Incomplete)?.members.into_iter().map(|member| member.root) {
+            let staging = Staging::open(&root.staging)?;
+            for file in files.iter().filter(|file| file.root == root.name) {
+                let good = staging.find(file.path.as_ref())?.ok_or_else(|| CopyError::Lost(root.staging.clone()))?;
+                check_room(&disk, &self.folder, good.metadata.len())?;
+                let below: PathBuf =
+                    file.label().components().filter(|it| matches!(it, Component::Normal(_))).collect();
+                let path = rescued.join(subfolder).join(below);
+                fs::create_dir_all(path.with_file_name("")).at(&path)?;
+                io::copy(&mut good.open_for_reading().at(&root.staging)?, &mut File::create(&path).at(&path)?)
+                    .at(&path)?;
+            }
+        }
+        fs::write(rescued.join(NAMES), name_files(files).to_string()).at(&rescued)?;
+        rustix::fs::syncfs(disk).at(&rescued)
+    }
+
+    /// The message about a point that was left out.
+    pub(super) fn describe_skipped(&self) -> Option<String> {
+        let rescued = self.folder.join(RESCUED);
+        if let Ok(names) = fs::read_to_string(rescued.join(NAMES)) {
+            return Some(format!(
+                "until you delete it, {rescued:?} has the earlier bytes of files that may be damaged: {names}"
+            ));
+        }
+        lock(&self.failures).skipped.clone().filter(|(at, _)| at.elapsed() < HOUR).map(|(_, text)| text)
+    }
+}
