@@ -9,10 +9,10 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks};
 use crate::error::{AtPath as _, CopyError};
-use crate::old_copy::NOTE;
+use crate::old_copy::{NOTE, find_last_change};
 use crate::tree::{Entry, changed_at, remove_below, walk};
-use crate::wire::{Shape, WirePath};
+use crate::wire::{Command, Kind, Shape, WirePath};
 
 /// The longest record. A header has up to 64 paths.
 const MAX_RECORD: u32 = 1 << 20;
@@ -58,6 +58,15 @@ enum Record {
     },
     /// The entries so far make the cut with this number.
     Cut(u64),
+    /// Belongs to the entry before it. Version 0.4.0 takes it for the end of the log.
+    Extent(Extent),
+}
+
+/// The size of a file, and the time of the write that gave it this size.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Extent {
+    size: u64,
+    modified: (i64, i64),
 }
 
 /// The digest of an entry. That of a folder omits its attributes, because each temporary file changes its time.
@@ -73,6 +82,10 @@ pub(crate) struct ManifestLog {
     records: u64,
     first_records: u64,
     is_synced: bool,
+    /// The file that is being sent, with its size.
+    open: Option<(PathBuf, u64)>,
+    /// The files that were sent since the last cut, by root and path.
+    extents: BTreeMap<(usize, PathBuf), Extent>,
 }
 
 impl ManifestLog {
@@ -90,7 +103,8 @@ impl ManifestLog {
         DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
         let partial = path.with_file_name("partial");
         let file = BufWriter::new(File::create(&partial)?);
-        let mut log = Self { file, records: 0, first_records: 0, is_synced: false };
+        let mut log =
+            Self { file, records: 0, first_records: 0, is_synced: false, open: None, extents: BTreeMap::new() };
         if let Err(error) = log.append(&Record::Header { receiver, roots, block_size }).and_then(|()| fill(&mut log)) {
             return fs::remove_file(partial).and(Err(error));
         }
@@ -104,12 +118,31 @@ impl ManifestLog {
         self.records > 2 * self.first_records + SLACK
     }
 
+    /// Notes the sizes and times of the files in the coming cut.
+    pub(crate) fn on_sent(&mut self, root: usize, command: &Command) {
+        match command {
+            Command::Open(path, Kind::File { size }) => self.open = Some((path.clone().into(), *size)),
+            Command::Close(Attributes { modified, .. }) => {
+                if let Some((path, size)) = self.open.take() {
+                    self.extents.insert((root, path), Extent { size, modified: *modified });
+                }
+            }
+            Command::Rename { .. } => self.extents.clear(),
+            _ => {}
+        }
+    }
+
     pub(crate) fn add_entry(&mut self, root: usize, path: &Path, digest: Option<u64>) -> io::Result<()> {
-        self.append(&Record::Entry { root: root as u32, path: path.into(), digest })
+        self.append(&Record::Entry { root: root as u32, path: path.into(), digest })?;
+        match self.extents.get(&(root, path.to_owned())) {
+            Some(extent) if digest.is_some() => self.append(&Record::Extent(*extent)),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn end_cut(&mut self, number: u64) -> io::Result<()> {
         self.append(&Record::Cut(number))?;
+        self.extents.clear();
         self.is_synced = false;
         self.file.flush()
     }
@@ -137,7 +170,7 @@ fn read_record(log: &mut impl Read) -> Option<Record> {
     if hash64(&bytes) as u32 == checksum { codec::decode(&bytes).ok() } else { None }
 }
 
-type Digests = BTreeMap<PathBuf, u64>;
+type Digests = BTreeMap<PathBuf, (u64, Option<Extent>)>;
 
 /// The last whole cut of a manifest.
 #[derive(Debug)]
@@ -165,12 +198,15 @@ impl LoggedCut {
         while let Some(record) = read_record(&mut log) {
             match record {
                 Record::Header { .. } => return None,
-                Record::Entry { root, path, digest } => pending.push((root as usize, PathBuf::from(path), digest)),
+                Record::Entry { root, path, digest } => {
+                    pending.push((root as usize, PathBuf::from(path), digest, None))
+                }
+                Record::Extent(extent) => pending.last_mut()?.3 = Some(extent),
                 Record::Cut(number) => {
-                    for (root, path, digest) in std::mem::take(&mut pending) {
+                    for (root, path, digest, extent) in std::mem::take(&mut pending) {
                         let entries = digests.get_mut(root)?;
                         if let Some(digest) = digest {
-                            entries.insert(path, digest);
+                            entries.insert(path, (digest, extent));
                         } else {
                             remove_below(entries, &path);
                         }
@@ -180,6 +216,18 @@ impl LoggedCut {
             }
         }
         Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, logged_at, digests })
+    }
+
+    /// The time from this cut to the last change in these places. A power cut can have dropped the latest times.
+    ///
+    /// # Errors
+    /// The data cannot be read.
+    pub fn measure_overrun(&self, places: &[(VolumeName, PathBuf)]) -> Result<Duration, CopyError> {
+        let mut overrun = Duration::ZERO;
+        for (_, place) in places {
+            overrun = overrun.max(find_last_change(place)?.duration_since(self.logged_at).unwrap_or_default());
+        }
+        Ok(overrun)
     }
 
     /// Reads all data of these roots, and lists the entries that were changed, added or removed since the cut. A root
@@ -199,13 +247,13 @@ impl LoggedCut {
             };
             let Some((_, place)) = places.iter().find(|(found, _)| found == name) else {
                 let folder = digest_entry(Shape::Folder, 0, &[]);
-                unseen.iter().filter(|(_, digest)| **digest != folder).for_each(|(path, _)| add(path));
+                unseen.iter().filter(|(_, (digest, _))| *digest != folder).for_each(|(path, _)| add(path));
                 continue;
             };
             walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
                 match unseen.remove(path) {
-                    Some(_) if is_unwritten(entry, self.logged_at) => {}
-                    Some(digest) if has_digest(entry, digest, self.block_size).at(&place.join(path))? => {}
+                    Some((_, extent)) if has_lost_its_end(entry, extent, self.logged_at) => {}
+                    Some((digest, _)) if has_digest(entry, digest, self.block_size).at(&place.join(path))? => {}
                     _ => add(path),
                 }
                 Ok(())
@@ -216,9 +264,12 @@ impl LoggedCut {
     }
 }
 
-/// True for a file whose content never reached the disk before a power cut. A truncation would have changed its time.
-fn is_unwritten(entry: &Entry, logged_at: SystemTime) -> bool {
-    entry.metadata.is_file() && entry.metadata.len() == 0 && changed_at(entry) < logged_at
+/// True for a file whose end was copied, but never reached the disk before a power cut. A truncation would have changed
+/// its time, and a sync of a later write would have stored its end too.
+fn has_lost_its_end(entry: &Entry, copied: Option<Extent>, logged_at: SystemTime) -> bool {
+    let file = &entry.metadata;
+    let is_shorter = copied.is_some_and(|it| file.len() < it.size && (file.mtime(), file.mtime_nsec()) == it.modified);
+    file.is_file() && (file.len() == 0 || is_shorter) && changed_at(entry) < logged_at
 }
 
 fn has_digest(entry: &Entry, digest: u64, block_size: u64) -> io::Result<bool> {
@@ -229,4 +280,14 @@ fn has_digest(entry: &Entry, digest: u64, block_size: u64) -> io::Result<bool> {
     let shape = Shape::of(&entry.metadata);
     let blocks = if shape == Shape::File { Blocks::open(entry, block_size)?.hash(&(0..u32::MAX))? } else { Vec::new() };
     Ok(digest == digest_entry(shape, Attributes::read(entry)?.digest(entry), &blocks))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extent_keeps_its_bytes() {
+        assert_eq!(codec::encode(&Record::Extent(Extent { size: 5, modified: (1, 2) })), [3, 5, 2, 4]);
+    }
 }

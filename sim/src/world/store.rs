@@ -120,7 +120,7 @@ impl Store {
                 changes.add(&name.0);
             }
         }
-        Some(Comparison { cut: CutId { node: *node, number: cut.number }, roots: cut.roots(), changes })
+        Some(Comparison { cut: CutId { node: *node, number: cut.number }, roots: cut.roots(), changes, overrun: None })
     }
 
     /// The data in the places of these volumes.

@@ -103,6 +103,7 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
     site.boot(0);
     let old_home = &site.hosts[0];
     until_shown(old_home, &["problems"], r#""shop_data/rows"; h1 keeps them"#);
+    until_shown(old_home, &["problems"], "the last confirmed");
     assert_eq!(list_containers(old_home), "");
     let id = find_point(old_home, "set-aside")["id"].as_str().unwrap().to_owned();
     run(old_home, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();

@@ -211,6 +211,8 @@ pub struct Comparison {
     pub roots: MovedData,
     /// The files that differ.
     pub changes: ChangedFiles,
+    /// The time from that cut to the last change, by the times of the files. None if a root is gone.
+    pub overrun: Option<Duration>,
 }
 
 /// The result of an [`OldDataStep`].

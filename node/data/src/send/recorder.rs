@@ -32,6 +32,9 @@ impl Recorder {
     }
 
     pub(super) fn on_sent(&mut self, root: usize, command: &Command) {
+        if let Some((log, _)) = &mut self.log {
+            log.on_sent(root, command);
+        }
         match command {
             Command::Open(path, _) | Command::HardLink { path, .. } => self.on_change(root, path.as_ref(), false),
             Command::Remove(path) | Command::Rename { from: path, .. } => self.on_change(root, path.as_ref(), true),

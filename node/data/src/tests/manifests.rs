@@ -82,6 +82,49 @@ fn empty_file_is_a_change_only_if_it_was_emptied_after_the_cut() {
 }
 
 #[test]
+fn file_whose_copied_end_a_power_cut_has_dropped_is_no_change_but_any_later_write_is() {
+    // The content on the old home, whether it has the copied time, whether its inode predates the log, and the changes.
+    let cases = [
+        ("one", true, true, 0),
+        ("one", true, false, 1),
+        ("new", false, true, 1),
+        ("one TWO", true, true, 1),
+        ("one two three", true, true, 1),
+    ];
+    for case @ (content, has_copied_time, predates_log, changes) in cases {
+        let mut hosts = Hosts::new();
+        let path = hosts.path("original/log");
+        let mut sender = connect(&mut hosts);
+        make_cut(&mut sender);
+        fs::write(&path, "one two").unwrap();
+        make_cut(&mut sender);
+
+        let modified = fs::metadata(&path).unwrap().modified().unwrap();
+        let_stamps_settle();
+        fs::write(&path, content).unwrap();
+        if has_copied_time {
+            File::open(&path).unwrap().set_modified(modified).unwrap();
+        }
+        if predates_log {
+            File::open(hosts.path("manifests/1")).unwrap().set_modified(SystemTime::now() + SETTLING).unwrap();
+        }
+        assert_eq!(compare(&hosts).unwrap().count, changes, "{case:?}");
+    }
+}
+
+#[test]
+fn overrun_is_the_time_from_the_logged_cut_to_the_last_change() {
+    let mut hosts = Hosts::new();
+    make_cut(&mut connect(&mut hosts));
+    fs::write(hosts.path("original/rows"), "1").unwrap();
+    let written = fs::metadata(hosts.path("original/rows")).unwrap().modified().unwrap();
+    File::open(hosts.path("manifests/1")).unwrap().set_modified(written - Duration::from_secs(15)).unwrap();
+
+    let cut = LoggedCut::read(&hosts.path("manifests/1")).unwrap();
+    assert_eq!(cut.measure_overrun(&[(VolumeName("data".into()), hosts.path("original"))]).unwrap().as_secs(), 15);
+}
+
+#[test]
 fn damaged_or_truncated_manifest_never_vouches_for_its_last_cut() {
     let mut hosts = Hosts::new();
     let mut sender = connect(&mut hosts);

@@ -56,7 +56,13 @@ impl Copier {
         let manifest = self.locate_manifest(group);
         let compare = move || {
             let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
-            Ok(Some(Comparison { cut: cut.id, roots: cut.roots.clone(), changes: cut.compare(&names, &places)? }))
+            let overrun = if places.len() == names.len() { Some(cut.measure_overrun(&places)?) } else { None };
+            Ok(Some(Comparison {
+                cut: cut.id,
+                roots: cut.roots.clone(),
+                changes: cut.compare(&names, &places)?,
+                overrun,
+            }))
         };
         let comparison = on_thread(compare).await?.map_err(judge_copy_error)?;
         tracing::info!(%group, ?comparison, "has compared old data with its last cut");

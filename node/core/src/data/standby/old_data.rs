@@ -400,7 +400,10 @@ impl Task {
                     old.fate = Fate::Point;
                     self.shortage = lacks_room.then_some(Shortage::MayDiscard);
                 }
-                Some(Comparison { changes, .. }) => old = OldData { fate: Fate::SetAside, base: None, changes, ..old },
+                Some(Comparison { changes, overrun, .. }) => {
+                    let overrun_seconds = overrun.map(|time| time.as_secs());
+                    old = OldData { fate: Fate::SetAside, base: None, changes, overrun_seconds, ..old };
+                }
                 None => old.base = None,
             },
             OldDataOutcome::NoRoom(_) if can_spare(view, &old) => self.shortage = Some(Shortage::Noticed),

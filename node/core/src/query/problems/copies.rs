@@ -17,7 +17,7 @@ use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, 
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
-use crate::text::{listed, node_name};
+use crate::text::{listed, node_name, span};
 use crate::view::View;
 use crate::view::copies::RENAMED;
 
@@ -206,6 +206,11 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         .and_then(|file| old.members.keys().find(|name| format!("{file}/").starts_with(&format!("{}/", name.0))));
     let first = damaged.or_else(|| old.members.keys().next())?.to_string();
     let files = if old.changes.count == 0 { String::new() } else { format!(" to {}", old.changes) };
+    let overrun = match old.overrun_seconds {
+        None => String::new(),
+        Some(0) => "; its last write is dated within a second of the last confirmed one".to_string(),
+        Some(seconds) => format!("; it wrote on until {} after the last confirmed write", span(seconds)),
+    };
     let (reason, text, remedy) = match (&old.error, &old.point) {
         (Some(error), _) => {
             let text = format!("has old data on {node}, which cannot be put away: {error}");
@@ -222,12 +227,12 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         }
         (None, Some(point)) if old.fate == Fate::SetAside => {
             let point = point.get(..8).unwrap_or(point);
-            let text = format!("may have lost writes{files}; {node} keeps them in the point {point}");
+            let text = format!("may have lost writes{files}; {node} keeps them in the point {point}{overrun}");
             let look = format!("dunlin volume restore {first} --point {point} --to FOLDER");
             (ProblemReason::WritesSetAside, text, format!("{look} # check all its volumes, then delete the point"))
         }
         (None, None) if old.fate == Fate::SetAside && !old.is_released => {
-            let text = format!("may have lost writes{files}; {node} will save its data as a point");
+            let text = format!("may have lost writes{files}; {node} will save its data as a point{overrun}");
             (ProblemReason::WritesSetAside, text, "dunlin volume ls".to_string())
         }
         (None, _) if old.is_overruled => {

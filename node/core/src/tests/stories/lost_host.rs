@@ -99,6 +99,25 @@ fn cache_that_stays_on_a_lost_host_is_an_effect_of_its_loss() {
 }
 
 #[test]
+fn problem_of_a_set_aside_point_tells_a_moment_from_a_long_loss_and_from_damage() {
+    let mut cluster = Cluster::new(1);
+    let members = ["data", "data2"].map(|name| (volume(name), Default::default())).into();
+    let mut old = OldData { point: Some("e69fa246".into()), ..OldData::new(id(0), GROUP, members, Fate::SetAside) };
+    old.changes.add("data2/rows");
+    let mut describe = |old: OldData| {
+        cluster.hosts[0].node.as_mut().expect("it runs").view.copies.old_data.set(OldDataId(1), Some(old.into()));
+        let rows = query::problems(node(&cluster, 0), cluster.wall());
+        rows.into_iter().find(|row| row.text.contains("data2/rows")).expect("a problem")
+    };
+
+    assert!(describe(OldData { overrun_seconds: Some(0), ..old.clone() }).text.contains("within a second"));
+    assert!(describe(OldData { overrun_seconds: Some(15), ..old.clone() }).text.contains("wrote on until 15s"));
+    let damage = describe(OldData { is_damage: true, ..old });
+    assert_eq!(damage.reason, "data-damaged");
+    assert_eq!(damage.subject, "data2");
+}
+
+#[test]
 fn standby_with_a_lower_ballot_gets_the_leases_of_all_groups_at_once() {
     let mut cluster = Cluster::new(1);
     cluster.run(Duration::from_secs(30));
