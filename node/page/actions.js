@@ -87,6 +87,7 @@ const POINT_KINDS = {
   saved: 'on request',
   'before-deletion': 'before a deletion',
   'before-boot': 'before a boot',
+  'before-damage': 'before damage',
   'set-aside': 'set aside',
 };
 

@@ -119,8 +119,8 @@ pub struct PointRow {
     pub id: String,
     /// The time of its data (milliseconds since 1970).
     pub at_ms: u64,
-    /// `hourly`; `saved`, `before-deletion` or `before-boot` for one that stays 7 days; `set-aside` for one that stays
-    /// until it is deleted.
+    /// `hourly`; `saved`, `before-deletion` or `before-boot` for one that stays 7 days; `set-aside` or `before-damage`
+    /// for one that stays until it is deleted.
     pub kind: String,
     /// True if a later check has found the copy wrong, so that this point may be wrong too.
     pub suspect: bool,

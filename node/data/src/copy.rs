@@ -103,7 +103,8 @@ pub struct GroupCopy {
     reservations: Mutex<VecDeque<Reservation>>,
     ledger: Mutex<Ledger>,
     history_error: Mutex<Option<String>>,
-    failures: Mutex<room::Failures>,
+    /// When an hourly point last lacked room, and the free bytes then. None once a point has gone.
+    shortage: Mutex<Option<(std::time::Instant, u64)>>,
     /// The boot of the home from which the last cut is, if this process has received that.
     home_boot: Mutex<Option<String>>,
     tail_obstacle: Mutex<Option<String>>,
@@ -155,7 +156,7 @@ impl GroupCopy {
             reservations: Mutex::default(),
             ledger: Mutex::new(ledger),
             history_error: Mutex::default(),
-            failures: Mutex::default(),
+            shortage: Mutex::default(),
             home_boot: Mutex::default(),
             tail_obstacle: Mutex::default(),
             freeze_cause: Mutex::default(),
@@ -247,7 +248,8 @@ impl GroupCopy {
         drop(channel);
         let _is_dropped_later = self.drop_uncommitted();
         if matches!(result, Err(CopyError::Peer(_))) {
-            self.release_cuts(context)?;
+            // The home has lost the data, so no cut waits that would be worth more than this point.
+            self.save_before_deletion()?;
         }
         result.and(told)
     }

@@ -218,14 +218,14 @@ impl LoggedCut {
         Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, logged_at, digests })
     }
 
-    /// The time from this cut to the last change in these places. A power cut can have dropped the latest times.
+    /// The time from this cut to the last change in these places. None if a power cut has left no later time.
     ///
     /// # Errors
     /// The data cannot be read.
-    pub fn measure_overrun(&self, places: &[(VolumeName, PathBuf)]) -> Result<Duration, CopyError> {
-        let mut overrun = Duration::ZERO;
+    pub fn measure_overrun(&self, places: &[(VolumeName, PathBuf)]) -> Result<Option<Duration>, CopyError> {
+        let mut overrun = None;
         for (_, place) in places {
-            overrun = overrun.max(find_last_change(place)?.duration_since(self.logged_at).unwrap_or_default());
+            overrun = overrun.max(find_last_change(place)?.duration_since(self.logged_at).ok());
         }
         Ok(overrun)
     }

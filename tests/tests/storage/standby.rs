@@ -242,10 +242,10 @@ fn file_that_the_home_has_damaged_is_a_problem_until_its_point_is_deleted() {
     wait_for_problem(standby, "data-damaged", true);
     until_shown(standby, &["problems"], r#""shop_data/rows" changed"#);
     until_shown(standby, &["problems"], "dunlin volume restore shop_data");
-    let id = find_point(standby, "set-aside")["id"].as_str().unwrap().to_owned();
+    let id = find_point(standby, "before-damage")["id"].as_str().unwrap().to_owned();
     run(standby, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "good"]).unwrap();
     assert_eq!(standby.sh("cat good/rows"), "one");
-    run(standby, "/root", &["volume", "history", "--delete-set-aside", "--yes"]).unwrap();
+    run(standby, "/root", &["volume", "history", "shop_data", "--delete", &id]).unwrap();
     wait_for_problem(standby, "data-damaged", false);
     find_point(standby, "before-boot");
 }

@@ -204,7 +204,8 @@ fn downgrade_of_any_node_disarms_and_stops_no_container() {
 
 /// The rows in each point of the shop that is not hourly, by its id.
 fn read_points(host: &Machine) -> BTreeMap<String, String> {
-    let ids = host.sh(r#"dunlin volume history shop_data --json | jq -r '.points[] | select(.kind != "hourly").id'"#);
+    let filter = r#".points[] | select(.kind != "hourly" and .kind != "before-boot").id"#;
+    let ids = host.sh(&format!("dunlin volume history shop_data --json | jq -r '{filter}'"));
     let read =
         |id| host.sh(&format!("rm -rf out; dunlin volume restore shop_data --point {id} --to out >&2; cat out/rows"));
     ids.lines().map(|id| (id.to_owned(), read(id))).collect()

@@ -64,6 +64,7 @@ impl Held {
             PointKind::Hourly if point.precedes_boot => "before-boot",
             PointKind::Hourly => "hourly",
             PointKind::Last => "saved",
+            PointKind::SetAside if self.copy.before_damage.contains(&point.id) => "before-damage",
             PointKind::SetAside => "set-aside",
         };
         PointRow {

@@ -5,8 +5,7 @@ use std::io::{IsTerminal as _, stderr, stdin};
 use std::process::ExitCode;
 
 use dunlin_api::{
-    DeletePoints, History, ListHistory, ListProblems, PointRow, ProblemRow, RestoreBody, SavePoint, StartRestore,
-    VolumeRow,
+    DeletePoints, History, ListHistory, ListProblems, PointRow, RestoreBody, SavePoint, StartRestore, VolumeRow,
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::text::listed;
@@ -126,15 +125,10 @@ pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// True for a problem about data that only one node keeps.
-pub(super) fn is_set_aside(row: &ProblemRow) -> bool {
-    row.reason == ProblemReason::WritesSetAside.code() || row.reason == ProblemReason::DataDamaged.code()
-}
-
 /// Deletes by id, so a point that appears after the listing stays.
 fn delete_set_aside(client: &Client, args: &VolumeHistory) -> CommandResult {
     let mut problems = client.get(ListProblems)?;
-    problems.retain(is_set_aside);
+    problems.retain(|row| row.reason == ProblemReason::WritesSetAside.code());
     let volumes: BTreeSet<String> = match &args.name {
         Some(name) => [parse_name(name).0].into(),
         None => problems.iter().map(|row| row.subject.clone()).collect(),

@@ -211,7 +211,7 @@ pub struct Comparison {
     pub roots: MovedData,
     /// The files that differ.
     pub changes: ChangedFiles,
-    /// The time from that cut to the last change, by the times of the files. None if a root is gone.
+    /// The time from that cut to the last change, by the times of the files. None if they do not tell.
     pub overrun: Option<Duration>,
 }
 

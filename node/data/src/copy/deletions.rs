@@ -42,6 +42,8 @@ const DAY: Duration = Duration::from_hours(24);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Amount {
     files: u64,
+    /// The number of those that are only truncated.
+    truncated: u64,
     weight: u64,
 }
 
@@ -65,7 +67,7 @@ impl Amount {
     /// The loss of a file that shrinks to this size. None if it keeps half of its bytes.
     pub(super) fn of_truncation(file: &Entry, size: u64) -> Option<Self> {
         let lost = count_bytes(file).checked_sub(size).filter(|lost| *lost > size)?;
-        Some(Self { files: 1, weight: if size == 0 { lost + FILE_WEIGHT } else { lost } })
+        Some(Self { files: 1, truncated: 1, weight: if size == 0 { lost + FILE_WEIGHT } else { lost } })
     }
 
     /// True if the removal of this much from a root is a mass deletion. The root's copy must still have it.
@@ -232,9 +234,10 @@ impl Deletions {
             before_window: BTreeMap::new(),
         });
 
-        let amount = amount.unwrap_or(Amount { files: 1, weight: FILE_WEIGHT });
+        let amount = amount.unwrap_or(Amount { files: 1, truncated: 0, weight: FILE_WEIGHT });
         let sum = run.removed.entry(root.clone()).or_default();
         sum.files += amount.files;
+        sum.truncated += amount.truncated;
         sum.weight += amount.weight;
         *run.shrinkage.entry(root.clone()).or_default() += amount.weight.cast_signed();
     }
@@ -291,6 +294,8 @@ impl Deletions {
         for root in roots {
             let Some(removed) = self.run.as_ref().and_then(|run| run.removed.get(&root.name)) else { continue };
             let earlier = self.recent.values().filter_map(|earlier| earlier.get(&root.name));
+            // A log that is truncated all day must not use up the points of deletions.
+            let earlier = earlier.filter(|it| (it.truncated == it.files) == (removed.truncated == removed.files));
             let similar = earlier.filter(|earlier| 2 * earlier.weight > removed.weight).count();
             if similar < DAILY_POINTS && removed.is_mass(root)? {
                 return Ok(true);
@@ -341,6 +346,10 @@ impl Deletions {
             last.point = Some(id);
             last.reasons = Reasons::default();
         })
+    }
+
+    pub(super) fn go_on_without_point(&mut self) -> Result<(), CopyError> {
+        self.record_point(String::new())
     }
 
     /// Forgets the deletions in a copy that is given up or replaced.

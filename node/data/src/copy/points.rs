@@ -126,26 +126,29 @@ impl GroupCopy {
         let DuePoint::BeforeDeletion(before) = due else { return self.save_first_reserved(history) };
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
         let Reasons { is_precaution, follows_boot, damaged } = lock(&self.deletions).find_reasons();
+        let roots = list_protected(&cut);
+        // A first cut that finds no room demands the same points again with each stream.
+        let mut earlier = history.list_points()?;
+        earlier.retain(|point| point.at == before.at);
+
+        if !damaged.is_empty() && earlier.iter().all(|point| point.damaged_later.is_none()) {
+            let files = name_files(&damaged);
+            tracing::warn!(%files, "the home has other bytes at the same size and time; sets the earlier ones aside");
+            let new = Point { damaged_later: Some(files), ..Point::new(before.at, PointKind::SetAside) };
+            history.save(new, &self.host, &roots, &|| false)?;
+        }
+        if is_precaution && (!follows_boot || earlier.iter().any(|point| point.precedes_boot)) {
+            return lock(&self.deletions).go_on_without_point();
+        }
+
         let new = Point {
             precedes_deletion: !is_precaution,
             precedes_boot: follows_boot,
             marks: cut.list_marks(),
             ..Point::new(before.at, PointKind::Hourly)
         };
-
-        // A first cut that finds no room demands the same points again with each stream.
-        let mut earlier = history.list_points()?;
-        earlier.retain(|point| point.at == before.at && point.volumes.len() == list_protected(&cut).len());
-        let id = match earlier.iter().find(|point| is_precaution && point.precedes_boot == follows_boot) {
-            Some(point) => point.id.clone(),
-            None => history.save(new, &self.host, &list_protected(&cut), &|| false)?.id,
-        };
-        tracing::info!(folder = ?self.folder, point = id, is_precaution, "a point has the files that a cut replaces");
-        if !damaged.is_empty() && earlier.iter().all(|point| point.damaged_later.is_none()) {
-            let files = name_files(&damaged);
-            tracing::warn!(%files, "the home has other bytes at the same size and time; sets the earlier ones aside");
-            history.set_aside(&id, &self.host, Some(files))?;
-        }
+        let Point { id, volumes, .. } = history.save(new, &self.host, &roots, &|| false)?;
+        tracing::info!(?volumes, point = id, follows_boot, "a point has the files that a cut deletes or replaces");
         lock(&self.deletions).record_point(id)
     }
 
@@ -224,7 +227,7 @@ impl GroupCopy {
     /// # Errors
     /// The repository cannot be written.
     pub fn remove_points(&self, ids: &[String]) -> Result<(), CopyError> {
-        lock(&self.failures).full = None;
+        *lock(&self.shortage) = None;
         self.change_history(|history| history.remove(ids))
     }
 
@@ -236,7 +239,7 @@ impl GroupCopy {
         if matches!(self.history.try_lock(), Err(TryLockError::WouldBlock)) {
             return Ok(());
         }
-        lock(&self.failures).full = None;
+        *lock(&self.shortage) = None;
         self.change_history(|history| if Arc::strong_count(&self.pins) > 1 { Ok(()) } else { history.remove(ids) })
     }
 
@@ -245,7 +248,7 @@ impl GroupCopy {
     /// # Errors
     /// The point is gone, or the repository cannot be written.
     pub fn set_aside(&self, id: &str) -> Result<Point, CopyError> {
-        self.change_history(|history| history.set_aside(id, &self.host, None))
+        self.change_history(|history| history.set_aside(id, &self.host))
     }
 
     /// The files in which a point differs from another. Without another, these are all its files.

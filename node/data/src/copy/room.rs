@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Component, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::damage::{DamagedFile, MAX_DAMAGED, name_files};
@@ -14,27 +15,21 @@ use crate::staging::{Staging, check_room};
 /// The folder for the good versions of damaged files that no point could take, and the file in it that names them.
 pub(super) const RESCUED: &str = "rescued";
 const NAMES: &str = "names";
-/// For this long, a point that was left out is a problem, and an hourly point is tried again only with more room.
+/// The file with the message about the last point that was left out. That is a problem for a day.
+const SKIPPED: &str = "skipped";
+const DAY: Duration = Duration::from_hours(24);
+/// For this long, an hourly point is tried again only with more room.
 const HOUR: Duration = Duration::from_hours(1);
-
-/// The recent failures of a history.
-#[derive(Debug, Default)]
-pub(super) struct Failures {
-    /// When a point was last left out, and the message about that.
-    skipped: Option<(Instant, String)>,
-    /// When an hourly point last lacked room, and the free bytes then. None once a point has gone.
-    pub(super) full: Option<(Instant, u64)>,
-}
 
 impl GroupCopy {
     /// Saves an hourly point. A save that does not fit reads and writes much, so it is not repeated each minute.
     pub(super) fn save_hourly(&self) -> Result<Point, CopyError> {
         let room = Room::measure(&self.folder)?;
-        if lock(&self.failures).full.is_some_and(|(at, free)| at.elapsed() < HOUR && room.free < free + room.margin) {
+        if lock(&self.shortage).is_some_and(|(at, free)| at.elapsed() < HOUR && room.free < free + room.margin) {
             return Err(CopyError::NoRoom(self.history_folder()));
         }
         let saved = self.save_point(PointKind::Hourly);
-        lock(&self.failures).full = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
+        *lock(&self.shortage) = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
         saved
     }
 
@@ -42,8 +37,7 @@ impl GroupCopy {
     pub(super) fn save_replaced(&self, kind: PointKind, context: &dyn StreamContext) -> Result<(), CopyError> {
         match self.save_making_room(context, || self.save_cut(kind)) {
             Err(error @ CopyError::NoRoom(_)) if kind != PointKind::SetAside => {
-                self.record_skipped("its data was replaced or removed", &error);
-                Ok(())
+                self.record_skipped("its data was replaced or removed", &error)
             }
             saved => saved,
         }
@@ -55,6 +49,8 @@ impl GroupCopy {
         match self.save_making_room(context, || self.save_before_deletion()) {
             Ok(()) if reasons.damaged.is_empty() => {}
             Ok(()) => context.on_damage(),
+            // The history can make room once the backup that reads it has ended.
+            Err(error) if Arc::strong_count(&self.pins) > 1 => return Err(error),
             Err(error) if reasons.is_precaution || matches!(error, CopyError::NoRoom(_)) => self.skip_point(error)?,
             Err(error) => return Err(error),
         }
@@ -93,18 +89,18 @@ impl GroupCopy {
             return Err(CopyError::HoldsGoodVersion(name_files(&reasons.damaged), cause.into()));
         }
         if reasons.damaged.is_empty() {
-            self.record_skipped(if reasons.is_precaution { "its home's boot" } else { "a mass deletion" }, &cause);
+            self.record_skipped(if reasons.is_precaution { "its home's boot" } else { "a mass deletion" }, &cause)?;
         } else {
             self.rescue(&reasons.damaged, &before.at.0.to_string())
                 .map_err(|error| CopyError::HoldsGoodVersion(name_files(&reasons.damaged), error.into()))?;
         }
-        lock(&self.deletions).record_point(String::new())
+        lock(&self.deletions).go_on_without_point()
     }
 
-    fn record_skipped(&self, occasion: &str, cause: &CopyError) {
+    fn record_skipped(&self, occasion: &str, cause: &CopyError) -> Result<(), CopyError> {
         tracing::warn!(folder = ?self.folder, %cause, "changes a copy without a point from before {occasion}");
         let text = format!("no point has the state from before {occasion}: {cause}");
-        lock(&self.failures).skipped = Some((Instant::now(), text));
+        fs::write(self.folder.join(SKIPPED), text).at(&self.folder)
     }
 
     /// Copies files of the copy to a subfolder of [`RESCUED`].
@@ -124,6 +120,7 @@ impl GroupCopy {
                     .at(&path)?;
             }
         }
+        tracing::warn!(?rescued, files = %name_files(files), "keeps the earlier bytes of damaged files in a folder");
         fs::write(rescued.join(NAMES), name_files(files).to_string()).at(&rescued)?;
         rustix::fs::syncfs(disk).at(&rescued)
     }
@@ -136,6 +133,8 @@ impl GroupCopy {
                 "until you delete it, {rescued:?} has the earlier bytes of files that may be damaged: {names}"
             ));
         }
-        lock(&self.failures).skipped.clone().filter(|(at, _)| at.elapsed() < HOUR).map(|(_, text)| text)
+        let skipped = self.folder.join(SKIPPED);
+        let age = fs::metadata(&skipped).and_then(|file| file.modified()).ok()?.elapsed().unwrap_or_default();
+        (age < DAY).then(|| fs::read_to_string(skipped).unwrap_or_else(|error| error.to_string()))
     }
 }

@@ -190,7 +190,7 @@ impl History {
             Some(point) => Some((self.load_snapshot(parse_id(&point.id)?)?.tree, point.saved_at)),
             None => None,
         };
-        let (tree, bytes) = save::save_roots(&self.repository, roots, new.kind, previous, is_cancelled)?;
+        let (tree, bytes) = save::save_roots(&self.repository, roots, &new, previous, is_cancelled)?;
         let volumes = roots.iter().map(|(volume, _)| volume.clone()).collect();
         let point = Point { saved_at, volumes, bytes, ..new };
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?;
@@ -220,24 +220,14 @@ impl History {
     }
 
     /// Adds a set-aside point with the files of another. It keeps that one's time of save, on which later saves rely.
-    pub(crate) fn set_aside(
-        &mut self,
-        id: &str,
-        host: &str,
-        damaged_later: Option<ChangedFiles>,
-    ) -> Result<Point, CopyError> {
+    pub(crate) fn set_aside(&mut self, id: &str, host: &str) -> Result<Point, CopyError> {
         let original = self.list_points()?.into_iter().find(|point| point.id == id);
-        let mut original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
-        if damaged_later.is_some() {
-            // It must not pass for the point that keeps a fork.
-            original.marks.clear();
-        }
+        let original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
         let point = Point {
             kind: PointKind::SetAside,
             precedes_deletion: false,
             precedes_boot: false,
             precedes_update: None,
-            damaged_later,
             ..original
         };
         let tree = self.load_snapshot(parse_id(id)?)?.tree;

@@ -12,7 +12,7 @@ use zstd::bulk::Compressor;
 use super::format::{Id, Node, NodeType, Time, locate};
 use super::packs::{BlobType, Index, NewPack};
 use super::repository::{LEVEL, Repository};
-use super::{CHUNK, HistoryError, PointKind};
+use super::{CHUNK, HistoryError, Point, PointKind};
 use crate::blocks::{Blocks, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, walk};
@@ -32,7 +32,7 @@ const MAX_MARGIN: u64 = 1 << 30;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room {
     pub(crate) free: u64,
-    /// An hourly point leaves this much above the disk's reserve, for the cuts that arrive during its save.
+    /// A routine point leaves this much above the disk's reserve, for the cuts that arrive during its save.
     pub(crate) margin: u64,
 }
 
@@ -53,13 +53,13 @@ pub(super) fn read_clock() -> Wall {
 pub(super) fn save_roots(
     repository: &Repository,
     roots: &[(VolumeName, PathBuf)],
-    kind: PointKind,
+    new: &Point,
     previous: Option<(Id, Wall)>,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<(Id, u64), CopyError> {
     let roots = sort_roots(roots)?;
-    let mut store = Store::open(repository, kind != PointKind::Hourly, is_cancelled)?;
-    if kind == PointKind::Hourly {
+    let mut store = Store::open(repository, new.kind != PointKind::Hourly, is_cancelled)?;
+    if new.kind == PointKind::Hourly && !new.precedes_deletion && !new.precedes_boot {
         store.margin = Room::measure(&repository.location.label)?.margin as usize;
     }
     let mut saver = Saver {

@@ -241,7 +241,14 @@ fn file_is_read_again_unless_its_stamp_is_equal_and_old() {
         let alias = Entry::new(file).unwrap();
         rustix::fs::inotify::add_watch(&watcher, alias.alias(), rustix::fs::inotify::WatchFlags::ACCESS).unwrap();
         let previous = Some((tree, Wall(saved_at)));
-        save::save_roots(&fixture.history.repository, &roots, PointKind::Hourly, previous, &|| false).unwrap();
+        save::save_roots(
+            &fixture.history.repository,
+            &roots,
+            &Point::new(Wall(0), PointKind::Hourly),
+            previous,
+            &|| false,
+        )
+        .unwrap();
         rustix::io::read(&watcher, &mut [0; 256]).is_ok()
     };
     assert!(is_read(changed + 1000));
@@ -408,7 +415,7 @@ fn set_aside_point_keeps_its_marks_and_files_after_the_original_is_dismissed_and
         ..Point::new(Wall(START), PointKind::Hourly)
     };
     let original = [fixture.history.save(new, "oslo", &roots, &|| false).unwrap().id];
-    let kept = fixture.history.set_aside(&original[0], "oslo", None).unwrap();
+    let kept = fixture.history.set_aside(&original[0], "oslo").unwrap();
 
     fixture.history.dismiss(&original).unwrap();
     let marked = fixture.history.list_points().unwrap().into_iter().filter(|point| !point.marks.is_empty());

@@ -118,7 +118,7 @@ fn other_bytes_at_the_same_size_and_time_set_the_good_version_aside() {
 
         hosts.assert_same();
         let sender = hosts.connect();
-        assert!(restore_points(&mut hosts, sender).iter().all(|tree| *tree == whole));
+        assert!(restore_points(&mut hosts, sender) == [whole]);
     }
 }
 

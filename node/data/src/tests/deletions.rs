@@ -79,6 +79,26 @@ fn truncation_of_the_largest_file_leaves_a_point() {
 }
 
 #[test]
+fn routine_truncations_do_not_use_up_the_points_of_deletions() {
+    let (hosts, mut sender, _) = start(1);
+    for _ in 0..6 {
+        empty_files(&hosts, 0..1);
+        make_cut(&mut sender);
+        hosts.group_copy.apply_journal();
+        create_files(&hosts, 0..1);
+        make_cut(&mut sender);
+        // This cut follows the receiver's work on the last one.
+        make_cut(&mut sender);
+        hosts.group_copy.apply_journal();
+    }
+    let before = hosts.group_copy.points().unwrap().len();
+    delete_files(&hosts, 0..1);
+    make_cut(&mut sender);
+    hosts.group_copy.apply_journal();
+    assert_eq!(hosts.group_copy.points().unwrap().len(), before + 1);
+}
+
+#[test]
 fn files_that_are_rewritten_within_a_cut_leave_no_point() {
     let (mut hosts, mut sender, _) = start(120);
     empty_files(&hosts, 0..120);

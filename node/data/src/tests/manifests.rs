@@ -121,7 +121,10 @@ fn overrun_is_the_time_from_the_logged_cut_to_the_last_change() {
     File::open(hosts.path("manifests/1")).unwrap().set_modified(written - Duration::from_secs(15)).unwrap();
 
     let cut = LoggedCut::read(&hosts.path("manifests/1")).unwrap();
-    assert_eq!(cut.measure_overrun(&[(VolumeName("data".into()), hosts.path("original"))]).unwrap().as_secs(), 15);
+    assert_eq!(
+        cut.measure_overrun(&[(VolumeName("data".into()), hosts.path("original"))]).unwrap().unwrap().as_secs(),
+        15
+    );
 }
 
 #[test]

@@ -59,6 +59,9 @@ pub(crate) struct HeldCopy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) freeze_cause: Option<String>,
     pub(crate) points: Vec<Point>,
+    /// The ids of the points that keep the earlier bytes of damaged files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) before_damage: Vec<String>,
     /// The folder with the repository and its password.
     pub(crate) history: PathBuf,
 }
@@ -93,6 +96,8 @@ fn is_idle(changed_at: Wall, cut_at: Wall, now: Wall) -> bool {
 fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
     let cut = copy.cut().filter(|cut| cut.check_present().is_ok());
     let members = cut.iter().flat_map(|cut| &cut.members);
+    // The home learns of a history that cannot be read.
+    let points = copy.points().unwrap_or_default();
     HeldCopy {
         group,
         roots: members.map(|member| (member.root.name.clone(), member.root.since)).collect(),
@@ -106,8 +111,8 @@ fn describe(group: GroupId, copy: &GroupCopy) -> HeldCopy {
         takes_tails: true,
         tail_obstacle: copy.tail_obstacle(),
         freeze_cause: copy.freeze_cause(),
-        // The home learns of a history that cannot be read.
-        points: copy.points().unwrap_or_default(),
+        before_damage: points.iter().filter(|it| it.damaged_later.is_some()).map(|it| it.id.clone()).collect(),
+        points,
         history: copy.history_folder(),
     }
 }

@@ -56,7 +56,7 @@ impl Copier {
         let manifest = self.locate_manifest(group);
         let compare = move || {
             let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
-            let overrun = if places.len() == names.len() { Some(cut.measure_overrun(&places)?) } else { None };
+            let overrun = if places.len() == names.len() { cut.measure_overrun(&places)? } else { None };
             Ok(Some(Comparison {
                 cut: cut.id,
                 roots: cut.roots.clone(),

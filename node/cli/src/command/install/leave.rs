@@ -9,7 +9,7 @@ use dunlin_api::{
     ListProblems, ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, VolumeRow, WhatIf, WhatIfBody,
     default_timeout_ms,
 };
-use dunlin_core::contract::Ack;
+use dunlin_core::contract::{Ack, ProblemReason};
 use dunlin_core::query::ask::Change;
 
 use super::{POLL_INTERVAL, is_agent_running};
@@ -17,7 +17,6 @@ use crate::args::Uninstall;
 use crate::client::Client;
 use crate::command::address::HOOK_TIMEOUT;
 use crate::command::node_edit::{remaining_replicas, wait_for_moved_services};
-use crate::command::volume_history::is_set_aside;
 use crate::command::volume_move::{has_standby, move_away, wait_for_all};
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -113,7 +112,9 @@ pub(super) fn hand_over_data(
 /// Names the writes that only this host has. Their problems end with its membership. An older agent lists none.
 fn warn_of_set_aside(client: &Client, me: &NodeRow) {
     for row in client.get(ListProblems).unwrap_or_default() {
-        if is_set_aside(&row) && row.node.as_ref() == Some(&me.name) {
+        let is_set_aside =
+            row.reason == ProblemReason::WritesSetAside.code() || row.reason == ProblemReason::DataDamaged.code();
+        if is_set_aside && row.node.as_ref() == Some(&me.name) {
             eprintln!("warning: set-aside writes of {} stay on this host, and leave the cluster with it", row.subject);
         }
     }

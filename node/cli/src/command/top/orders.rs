@@ -136,6 +136,7 @@ pub(super) fn describe_point(point: &PointRow, now_ms: u64) -> String {
         "saved" => "on request",
         "before-deletion" => "before a deletion",
         "before-boot" => "before a boot",
+        "before-damage" => "before damage",
         "set-aside" => "set aside",
         kind => kind,
     };

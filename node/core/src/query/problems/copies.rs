@@ -209,7 +209,7 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
     let overrun = match old.overrun_seconds {
         None => String::new(),
         Some(0) => "; its last write is dated within a second of the last confirmed one".to_string(),
-        Some(seconds) => format!("; it wrote on until {} after the last confirmed write", span(seconds)),
+        Some(seconds) => format!("; its last write is dated {} after the last confirmed one", span(seconds)),
     };
     let (reason, text, remedy) = match (&old.error, &old.point) {
         (Some(error), _) => {
@@ -223,7 +223,7 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
                 old.changes
             );
             let look = format!("dunlin volume restore {first} --point {point:.8} --to FOLDER");
-            (ProblemReason::DataDamaged, text, format!("{look} # copy the good files back, then delete the point"))
+            (ProblemReason::DataDamaged, text, format!("{look} # compare both versions, then delete the point"))
         }
         (None, Some(point)) if old.fate == Fate::SetAside => {
             let point = point.get(..8).unwrap_or(point);

@@ -111,7 +111,7 @@ fn problem_of_a_set_aside_point_tells_a_moment_from_a_long_loss_and_from_damage(
     };
 
     assert!(describe(OldData { overrun_seconds: Some(0), ..old.clone() }).text.contains("within a second"));
-    assert!(describe(OldData { overrun_seconds: Some(15), ..old.clone() }).text.contains("wrote on until 15s"));
+    assert!(describe(OldData { overrun_seconds: Some(15), ..old.clone() }).text.contains("dated 15s after"));
     let damage = describe(OldData { is_damage: true, ..old });
     assert_eq!(damage.reason, "data-damaged");
     assert_eq!(damage.subject, "data2");
