@@ -31,6 +31,8 @@ use crate::wire::{Command, Kind, Shape, WirePath};
 const MAX_RECORD: u32 = 1 << 20;
 /// A log is written anew once it has this many records more than twice those of its first cut.
 const SLACK: u64 = 10_000;
+/// The most [`Extent::line_ends`] (a guess).
+const MAX_LINES: usize = 16;
 
 /// The place and the subject of a manifest.
 #[derive(Clone, Debug)]
@@ -63,10 +65,23 @@ enum Record {
 }
 
 /// The size of a file, and the time of the write that gave it this size.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Extent {
     size: u64,
     modified: (i64, i64),
+    /// If the file ends with a line: the hashes of its last block up to each of its last lines, the whole block last.
+    line_ends: Vec<[u8; 12]>,
+}
+
+fn hash_line_ends(block: &[u8]) -> Vec<[u8; 12]> {
+    let mut ends: Vec<usize> = (1..=block.len()).rev().filter(|end| block[end - 1] == b'\n').take(MAX_LINES).collect();
+    let mut hasher = blake3::Hasher::new();
+    let mut hashes = Vec::new();
+    while let Some(end) = ends.pop() {
+        let hash = hasher.update(&block[hasher.count() as usize..end]).finalize();
+        hashes.push(std::array::from_fn(|at| hash.as_bytes()[at]));
+    }
+    hashes
 }
 
 /// The digest of an entry. That of a folder omits its attributes, because each temporary file changes its time.
@@ -82,8 +97,8 @@ pub(crate) struct ManifestLog {
     records: u64,
     first_records: u64,
     is_synced: bool,
-    /// The file that is being sent, with its size.
-    open: Option<(PathBuf, u64)>,
+    /// The file that is being sent.
+    open: Option<(PathBuf, Extent)>,
     /// The files that were sent since the last cut, by root and path.
     extents: BTreeMap<(usize, PathBuf), Extent>,
 }
@@ -119,12 +134,21 @@ impl ManifestLog {
     }
 
     /// Notes the sizes and times of the files in the coming cut.
-    pub(crate) fn on_sent(&mut self, root: usize, command: &Command) {
+    pub(crate) fn on_sent(&mut self, root: usize, command: &Command, payload: &[u8]) {
         match command {
-            Command::Open(path, Kind::File { size }) => self.open = Some((path.clone().into(), *size)),
+            Command::Open(path, Kind::File { size }) => {
+                self.open = Some((path.clone().into(), Extent { size: *size, ..Extent::default() }))
+            }
+            Command::Write { offset, length } if payload.ends_with(b"\n") => {
+                if let Some((_, extent)) = &mut self.open
+                    && offset + u64::from(*length) == extent.size
+                {
+                    extent.line_ends = hash_line_ends(payload);
+                }
+            }
             Command::Close(Attributes { modified, .. }) => {
-                if let Some((path, size)) = self.open.take() {
-                    self.extents.insert((root, path), Extent { size, modified: *modified });
+                if let Some((path, extent)) = self.open.take() {
+                    self.extents.insert((root, path), Extent { modified: *modified, ..extent });
                 }
             }
             Command::Rename { .. } => self.extents.clear(),
@@ -135,7 +159,7 @@ impl ManifestLog {
     pub(crate) fn add_entry(&mut self, root: usize, path: &Path, digest: Option<u64>) -> io::Result<()> {
         self.append(&Record::Entry { root: root as u32, path: path.into(), digest })?;
         match self.extents.get(&(root, path.to_owned())) {
-            Some(extent) if digest.is_some() => self.append(&Record::Extent(*extent)),
+            Some(extent) if digest.is_some() => self.append(&Record::Extent(extent.clone())),
             _ => Ok(()),
         }
     }
@@ -252,8 +276,9 @@ impl LoggedCut {
             };
             walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
                 match unseen.remove(path) {
-                    Some((_, extent)) if has_lost_its_end(entry, extent, self.logged_at) => {}
-                    Some((digest, _)) if has_digest(entry, digest, self.block_size).at(&place.join(path))? => {}
+                    Some((_, extent)) if has_lost_its_end(entry, extent.as_ref(), self.logged_at) => {}
+                    Some((digest, extent))
+                        if has_digest(entry, digest, extent.as_ref(), self.block_size).at(&place.join(path))? => {}
                     _ => add(path),
                 }
                 Ok(())
@@ -266,19 +291,27 @@ impl LoggedCut {
 
 /// True for a file whose end was copied, but never reached the disk before a power cut. A truncation would have changed
 /// its time, and a sync of a later write would have stored its end too.
-fn has_lost_its_end(entry: &Entry, copied: Option<Extent>, logged_at: SystemTime) -> bool {
+fn has_lost_its_end(entry: &Entry, copied: Option<&Extent>, logged_at: SystemTime) -> bool {
     let file = &entry.metadata;
     let is_shorter = copied.is_some_and(|it| file.len() < it.size && (file.mtime(), file.mtime_nsec()) == it.modified);
     file.is_file() && (file.len() == 0 || is_shorter) && changed_at(entry) < logged_at
 }
 
-fn has_digest(entry: &Entry, digest: u64, block_size: u64) -> io::Result<bool> {
+fn has_digest(entry: &Entry, digest: u64, copied: Option<&Extent>, block_size: u64) -> io::Result<bool> {
     // A cut has the content of a file under only one of its names.
     if digest == digest_entry(Shape::Other, 0, &[]) {
         return Ok(entry.has_other_names());
     }
     let shape = Shape::of(&entry.metadata);
-    let blocks = if shape == Shape::File { Blocks::open(entry, block_size)?.hash(&(0..u32::MAX))? } else { Vec::new() };
+    let mut blocks =
+        if shape == Shape::File { Blocks::open(entry, block_size)?.hash(&(0..u32::MAX))? } else { Vec::new() };
+    // Within a block that a file has already, ext4 stores a new size before the bytes. The last lines are zeros then.
+    if let Some([shorter @ .., whole]) = copied.map(|copied| &copied.line_ends[..])
+        && let Some(last) = blocks.last_mut()
+        && shorter.contains(&last.hash)
+    {
+        last.hash = *whole;
+    }
     Ok(digest == digest_entry(shape, Attributes::read(entry)?.digest(entry), &blocks))
 }
 
@@ -288,6 +321,7 @@ mod tests {
 
     #[test]
     fn extent_keeps_its_bytes() {
-        assert_eq!(codec::encode(&Record::Extent(Extent { size: 5, modified: (1, 2) })), [3, 5, 2, 4]);
+        let extent = Extent { size: 5, modified: (1, 2), line_ends: vec![[7; 12]] };
+        assert_eq!(codec::encode(&Record::Extent(extent)), [&[3, 5, 2, 4, 1][..], &[7; 12]].concat());
     }
 }

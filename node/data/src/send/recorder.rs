@@ -31,9 +31,9 @@ impl Recorder {
         Self { manifest, log: None, changed: BTreeMap::new(), retry_at: Instant::now() }
     }
 
-    pub(super) fn on_sent(&mut self, root: usize, command: &Command) {
+    pub(super) fn on_sent(&mut self, root: usize, command: &Command, payload: &[u8]) {
         if let Some((log, _)) = &mut self.log {
-            log.on_sent(root, command);
+            log.on_sent(root, command, payload);
         }
         match command {
             Command::Open(path, _) | Command::HardLink { path, .. } => self.on_change(root, path.as_ref(), false),

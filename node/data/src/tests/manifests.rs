@@ -88,15 +88,17 @@ fn file_whose_copied_end_a_power_cut_has_dropped_is_no_change_but_any_later_writ
         ("one", true, true, 0),
         ("one", true, false, 1),
         ("new", false, true, 1),
-        ("one TWO", true, true, 1),
-        ("one two three", true, true, 1),
+        ("one\n\0\0\0\0", true, true, 0),
+        ("ONE\n\0\0\0\0", true, true, 1),
+        ("one\nTWO\n", true, true, 1),
+        ("one\ntwo\nthree\n", true, true, 1),
     ];
     for case @ (content, has_copied_time, predates_log, changes) in cases {
         let mut hosts = Hosts::new();
         let path = hosts.path("original/log");
         let mut sender = connect(&mut hosts);
         make_cut(&mut sender);
-        fs::write(&path, "one two").unwrap();
+        fs::write(&path, "one\ntwo\n").unwrap();
         make_cut(&mut sender);
 
         let modified = fs::metadata(&path).unwrap().modified().unwrap();
