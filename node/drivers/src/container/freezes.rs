@@ -127,6 +127,11 @@ impl Freezes {
         Starting(self, Activity::Start(spec.alloc))
     }
 
+    /// Makes the next cuts list their writers again, because a user has restarted a container.
+    pub(crate) fn count_restart(&self, alloc: AllocId) {
+        drop(Starting(self, Activity::Start(alloc)));
+    }
+
     /// Prevents cuts of a volume that is being deleted. The standby would keep half of it as its last state.
     pub(crate) fn count_removal(&self, name: VolumeName) -> Starting<'_> {
         let now = Instant::now();

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use dunlin_atomic_file::{AtomicFile, Durability};
+use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use serde::de::DeserializeOwned;
@@ -23,6 +23,7 @@ use crate::keeper::record;
 
 const OPTIONS: &str = "options.json";
 const ADDRESS: &str = "address.json";
+const GUARDED: &str = "guarded.json";
 const PROCESS: &str = "process.json";
 const RUNNING: &str = "running.json";
 
@@ -78,6 +79,24 @@ impl Engine {
         if let Some(error) = blocking(save).await.err().filter(|error| error.kind() != ErrorKind::NotFound) {
             tracing::warn!(%alloc, %error, "cannot record whether its container runs");
         }
+    }
+
+    /// Records whether an allocation's containers may run only with a guard. Their labels cannot say so, because a
+    /// running container gets and loses its guard.
+    pub(super) async fn save_guarded(&self, alloc: AllocId, is_guarded: bool) {
+        let dir = self.dirs.work(alloc);
+        let save = move || match is_guarded {
+            true => write(&dir, GUARDED, &true),
+            false => ignore_missing(fs::remove_file(dir.join(GUARDED))),
+        };
+        if let Err(error) = blocking(save).await {
+            tracing::warn!(%alloc, %error, "cannot record whether its container has a guard");
+        }
+    }
+
+    /// True if an allocation's last container had a guard, also in an earlier boot.
+    pub(super) async fn was_guarded(&self, alloc: AllocId) -> bool {
+        tokio::fs::try_exists(self.dirs.work(alloc).join(GUARDED)).await.unwrap_or(false)
     }
 
     /// Records the main process of an allocation's container, for an agent that finds the engine down.

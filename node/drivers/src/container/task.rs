@@ -3,7 +3,8 @@
 //! The engine holds the state: labels show who owns a container, and its status shows how it exited. Containers are
 //! kept for their output: the last attempt's until the allocation is forgotten, the previous one until the next start.
 //!
-//! A leased container has a guard ([`guard`]) from before its start until its exit. Without one it is killed.
+//! A leased container has a guard ([`guard`]) from before its start until its exit. Without one it is killed,
+//! also if a user starts it again.
 
 mod guarding;
 mod live;
@@ -19,6 +20,7 @@ use dunlin_gossip::model::{AllocId, StopPolicy, Workload};
 use live::Live;
 pub(crate) use output::send;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::CALL_TIMEOUT;
@@ -46,6 +48,12 @@ pub(crate) struct ContainerTask {
     alloc: AllocId,
     live: Option<Live>,
     last: Option<(u32, Exit)>,
+    /// An exit of the live container that may be the first half of a `docker restart`.
+    unconfirmed_exit: Option<(Exit, Instant)>,
+    /// True if the last container got a guard, and the core has not taken that away.
+    needs_guard: bool,
+    /// Kills the containers of ended runs if a user starts them.
+    ended_watch: JoinSet<()>,
     forget: bool,
     /// Another node's name server. When it changes, the container's `resolv.conf` is updated.
     name_servers: watch::Receiver<Option<IpAddr>>,
@@ -70,7 +78,19 @@ impl ContainerTask {
         alloc: AllocId,
     ) -> Self {
         let name_servers = engine.resolvers.watch_servers();
-        Self { engine, guards, events, alloc, live: None, last: None, forget: false, name_servers }
+        Self {
+            engine,
+            guards,
+            events,
+            alloc,
+            live: None,
+            last: None,
+            unconfirmed_exit: None,
+            needs_guard: false,
+            ended_watch: JoinSet::new(),
+            forget: false,
+            name_servers,
+        }
     }
 
     /// Adopts a container of an earlier agent. Includes its exit status if the engine reports one by `until`.
@@ -89,6 +109,7 @@ impl ContainerTask {
                 Ok(Err(_)) | Err(_) => (found.state == State::Created || is_older).then_some(Exit::Lost),
             },
         };
+        self.needs_guard = self.engine.was_guarded(alloc).await;
         match exit {
             Some(exit) => self.last = Some((attempt, exit)),
             None => {
@@ -96,13 +117,19 @@ impl ContainerTask {
                 self.save_running().await;
             }
         }
+        if self.live.as_ref().is_some_and(|live| live.lease.is_some()) {
+            // Version 0.4.0 has recorded no guards.
+            self.record_guard().await;
+        } else {
+            self.watch_ended();
+        }
         (self, Adopted { alloc, attempt, instance: None, exit, network_address })
     }
 
     /// Starts tracking a running container.
     async fn track(&self, found: ContainerInfo) -> Live {
         let lease = self.guards.find(&found.id).await;
-        let is_unguarded = found.is_leased && lease.is_none();
+        let is_unguarded = (found.is_leased || self.needs_guard) && lease.is_none();
         let ContainerInfo { attempt, id, stack, may_be_done, interfaces, .. } = found;
         if interfaces.needs_routes() {
             let engine = Arc::clone(&self.engine);
@@ -129,6 +156,7 @@ impl ContainerTask {
                 }
                 self.forget = false;
                 self.last = None;
+                self.watch_ended();
             }
             let wake = match &mut self.live {
                 None => match commands.recv().await {
@@ -138,9 +166,11 @@ impl ContainerTask {
                 Some(live) => {
                     let deadline = live.deadline();
                     let may_restart = live.may_restart();
+                    let exit =
+                        self.engine.wait_for_final_exit(self.alloc, &live.id, may_restart, &mut self.unconfirmed_exit);
                     tokio::select! {
                         biased;
-                        exit = self.engine.wait_for_final_exit(&live.id, may_restart) => Wake::Exited(exit),
+                        exit = exit => Wake::Exited(exit),
                         () = live.process.wait_until_lost() => Wake::Exited(Exit::Lost),
                         command = commands.recv() => match command {
                             Some(command) => Wake::Command(command),
@@ -210,6 +240,7 @@ impl ContainerTask {
                     Ok(Some(live)) => {
                         self.live = Some(live);
                         self.save_running().await;
+                        self.record_guard().await;
                         DriverEvent::Started { alloc, attempt, instance: None }
                     }
                     Ok(None) => {
@@ -450,13 +481,17 @@ impl ContainerTask {
             false => exit,
         };
         self.last = Some((live.attempt, exit));
+        self.unconfirmed_exit = None;
+        self.watch_ended();
         self.save_running().await;
         // The core must know of the data before it lets another node start the replica.
         for written in self.engine.implicit.find_writes_of(self.alloc).await {
             self.emit(DriverEvent::Written(Box::new(written))).await;
         }
         self.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
-        if let Some(lease) = &mut live.lease {
+        // `docker restart` may be about to start a paused container again. Its guard kills it then, and exits later.
+        let has_died_in_pause = live.may_be_paused() && live.stop.is_none();
+        if !has_died_in_pause && let Some(lease) = &mut live.lease {
             lease.release().await;
         }
     }

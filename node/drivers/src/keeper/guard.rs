@@ -20,7 +20,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dunlin_data::ControlGroup;
 use nix::errno::Errno;
@@ -46,6 +46,9 @@ const VERSION: u32 = 1;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the guard checks for a late start: twice the agent's timeout for engine calls.
 const LATE_START_WINDOW: Duration = Duration::from_secs(60);
+/// How long the guard outlives a container that has died in its pause. A paused container seems to hang, so the cause
+/// is often `docker restart`, whose start follows within a second or two.
+const RESTART_WINDOW: Duration = Duration::from_secs(10);
 
 /// The container to guard, and its lease.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -82,6 +85,8 @@ struct Guard {
     is_dismissed: bool,
     /// The state of the pause that all clients know.
     was_paused: bool,
+    /// When the guard last found that a container which it had paused is dead, or had to kill that again.
+    died_at: Option<Instant>,
 }
 
 /// Guards the container of the spec in this directory, until it has exited and can no longer start.
@@ -151,12 +156,18 @@ impl Guard {
             is_stopping: false,
             is_dismissed: false,
             was_paused: false,
+            died_at: None,
         })
+    }
+
+    /// True if the container has been paused, and not resumed.
+    fn is_paused(&self) -> bool {
+        self.died_at.is_some() || lock(&self.pause).has_begun()
     }
 
     fn status(&self) -> Reply {
         let (pid, start) = self.main.as_ref().map_or((0, 0), |main| (main.pid, main.start));
-        let is_paused = lock(&self.pause).has_begun();
+        let is_paused = self.is_paused();
         Reply::Status(Status { stopping: self.is_stopping, pid, start, lease: Some(self.watchdog.until()), is_paused })
     }
 
@@ -184,7 +195,13 @@ impl Guard {
         }
         if kill_container(&self.container) {
             self.is_engine_done = true;
+            self.died_at = self.died_at.map(|_| Instant::now());
             return false;
+        }
+        if self.is_paused() && !self.is_stopping && !self.is_dismissed {
+            // The engine may have a helper in the frozen group.
+            *lock(&self.pause) = Pause::Impossible;
+            return self.died_at.get_or_insert_with(Instant::now).elapsed() >= RESTART_WINDOW;
         }
         let late = u64::try_from(LATE_START_WINDOW.as_nanos()).unwrap_or(u64::MAX);
         self.is_engine_done || self.watchdog.until().saturating_add(late) <= lease::now()
@@ -192,7 +209,7 @@ impl Guard {
 
     /// Waits for requests and handles them. A new client gets the container's current status.
     fn serve_clients(&mut self) -> io::Result<()> {
-        let is_paused = lock(&self.pause).has_begun();
+        let is_paused = self.is_paused();
         if std::mem::replace(&mut self.was_paused, is_paused) != is_paused {
             let status = self.status();
             self.control.broadcast(&status);

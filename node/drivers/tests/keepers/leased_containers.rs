@@ -27,6 +27,8 @@ pub(crate) const TESTS: &[(&str, fn())] = &[
     ("expired_lease_kills_container_without_agent", || block_on(expired_lease_kills_container_without_agent())),
     ("container_is_killed_when_guard_dies", || block_on(container_is_killed_when_guard_dies())),
     ("running_container_gets_and_loses_a_guard", || block_on(running_container_gets_and_loses_a_guard())),
+    ("restart_keeps_the_guard_and_ends_no_pause", || block_on(restart_keeps_the_guard_and_ends_no_pause())),
+    ("ended_container_is_killed_if_a_user_starts_it", || block_on(ended_container_is_killed_if_a_user_starts_it())),
     ("guard_exits_with_its_container", || block_on(guard_exits_with_its_container())),
     ("unguardable_container_does_not_run", || block_on(unguardable_container_does_not_run())),
     ("leased_container_is_killed_if_adoption_finds_no_engine", || {
@@ -115,6 +117,62 @@ async fn running_container_gets_and_loses_a_guard() {
     host.drivers.command(DriverCommand::Guard { alloc, attempt: 1, until: None });
     while host.event().await == paused {}
     assert_eq!(host.exit(1).await, Exit::Code(137), "a guard that is dismissed in a pause kills");
+}
+
+async fn wait_until_stopped(id: &str) {
+    let is_stopped = async || docker(&["inspect", "--format", "{{.State.Running}}", id]).unwrap() == "false";
+    until_true("the container to be killed", TIMEOUT, is_stopped).await;
+}
+
+async fn restart_keeps_the_guard_and_ends_no_pause() {
+    let Some(image) = image("restart_keeps_the_guard_and_ends_no_pause", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    let spec = leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::from_secs(15));
+    host.run(StartSpec { keeps_lease: false, ..spec }).await;
+    let id = host.containers().remove(0);
+
+    let restarted = id.clone();
+    tokio::task::spawn_blocking(move || docker(&["restart", "--time", "0", &restarted])).await.unwrap().unwrap();
+    assert_eq!(host.event().await, DriverEvent::Paused { alloc: host.alloc(), attempt: 1, is_paused: true });
+
+    let without_agent = async || {
+        let _may_be_killed_in_its_start = docker(&["restart", "--time", "0", &id]);
+        wait_until_stopped(&id).await;
+    };
+    host = host.restart(without_agent).await;
+    no_guards(host.dir.path()).await;
+}
+
+async fn ended_container_is_killed_if_a_user_starts_it() {
+    let Some(image) = image("ended_container_is_killed_if_a_user_starts_it", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    host.run(StartSpec { keeps_lease: false, ..leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR) }).await;
+    let id = host.containers().remove(0);
+    host.stop("SIGKILL", TIMEOUT);
+    host.exit(1).await;
+    no_guards(host.dir.path()).await;
+
+    docker(&["start", &id]).unwrap();
+    wait_until_stopped(&id).await;
+
+    host = host.restart(async || {}).await;
+    host.adopted().await;
+    docker(&["start", &id]).unwrap();
+    wait_until_stopped(&id).await;
+
+    host = host.restart(async || drop(docker(&["start", &id]).unwrap())).await;
+    if host.adopted().await[0].exit.is_none() {
+        assert_eq!(host.exit(1).await, Exit::Code(137), "it was started while no agent ran");
+    }
+
+    let script = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done";
+    host.run(leased(&host, 2, &image.name, script, HOUR)).await;
+    host.wait_for_log("ready").await;
+    docker(&["start", &id]).unwrap();
+    wait_until_stopped(&id).await;
+    host.stop("SIGTERM", TIMEOUT);
+    assert_eq!(host.exit(2).await, Exit::Code(7), "the next run is left alone");
+    no_guards(host.dir.path()).await;
 }
 
 async fn container_is_killed_when_guard_dies() {

@@ -1,34 +1,89 @@
 //! Containers that a user restarts by hand, with `docker restart` or `docker start`.
 
-use std::time::Duration;
+use std::pin::pin;
+use std::time::{Duration, SystemTime};
 
-use dunlin_core::contract::Exit;
-use tokio::time::{sleep, timeout};
+use bollard::query_parameters::EventsOptionsBuilder;
+use dunlin_core::contract::{Exit, StartFailure};
+use dunlin_gossip::model::AllocId;
+use futures_util::StreamExt as _;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{ContainerInfo, Engine, State};
+use super::{ContainerInfo, Engine, LABEL, RETRY_PAUSE, State};
+use crate::container::guard::kill_now;
 
 /// The pause after a container's exit before checking whether it runs again. A guess: `docker restart` takes the
 /// container's lock for the new start within milliseconds, and the check then waits for that start.
 const RESTART_BEGINS: Duration = Duration::from_millis(250);
 /// Timeout of the check whether a container runs again. A start takes a second or two on a busy host.
 const RESTART_ENDS: Duration = Duration::from_secs(10);
+/// The pause before each request for events. After the clock is set back, an earlier start answers each one at once.
+const EVENTS_PAUSE: Duration = Duration::from_millis(100);
 
 impl Engine {
     /// Waits for a container to exit. With `may_restart`, an exit that is followed at once by a restart does not count,
     /// so that `docker restart` keeps the container and its files.
-    pub(crate) async fn wait_for_final_exit(&self, id: &str, may_restart: bool) -> Exit {
+    ///
+    /// Cancel-safe: `unconfirmed` keeps an exit after which the check for a restart has not finished.
+    pub(crate) async fn wait_for_final_exit(
+        &self,
+        alloc: AllocId,
+        id: &str,
+        may_restart: bool,
+        unconfirmed: &mut Option<(Exit, Instant)>,
+    ) -> Exit {
         loop {
+            if may_restart && let Some((exit, at)) = *unconfirmed {
+                sleep_until(at + RESTART_BEGINS).await;
+                let is_running = matches!(timeout_at(at + RESTART_ENDS, self.exit_status(id)).await, Ok(Ok(None)));
+                if !is_running || self.is_joined(id).await {
+                    return exit;
+                }
+                tracing::info!(container = id, "somebody restarted a container by hand; it stays the replica's");
+                self.freezes.count_restart(alloc);
+                self.restore_routes(id).await;
+                *unconfirmed = None;
+            }
+
             let exit = self.wait_for_exit(id).await;
             if !may_restart || exit == Exit::Lost {
                 return exit;
             }
-            sleep(RESTART_BEGINS).await;
-            if !matches!(timeout(RESTART_ENDS, self.exit_status(id)).await, Ok(Ok(None))) || self.is_joined(id).await {
-                return exit;
-            }
-            tracing::info!(container = id, "somebody restarted a container by hand; it stays the replica's");
-            self.restore_routes(id).await;
+            *unconfirmed = Some((exit, Instant::now()));
         }
+    }
+
+    /// Kills each container of an allocation, up to the attempt `last`, as soon as it runs again. Never returns.
+    pub(crate) async fn keep_stopped(&self, alloc: AllocId, last: u32) {
+        loop {
+            // The engine replays the events since this time, so no start falls between the list and the wait.
+            let since = SystemTime::now();
+            if self.kill_revived(alloc, last).await.is_err() || !self.wait_for_start(alloc, since).await {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn kill_revived(&self, alloc: AllocId, last: u32) -> Result<(), StartFailure> {
+        for found in self.list(Some(alloc)).await? {
+            // The list can lag behind the event of a start, unlike the state of a single container.
+            if found.attempt <= last && self.exit_status(&found.id).await?.is_none() {
+                kill_now(&found.id).await;
+                tracing::warn!(%alloc, "killed a container that was started by hand, because it has no lease");
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until a container of an allocation starts. False if the engine goes away first.
+    async fn wait_for_start(&self, alloc: AllocId, since: SystemTime) -> bool {
+        sleep(EVENTS_PAUSE).await;
+        let Ok(docker) = self.client() else { return false };
+        let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since = format!("{}.{:09}", since.as_secs(), since.subsec_nanos());
+        let filters = [("event", vec!["start".to_owned()]), ("label", vec![format!("{LABEL}alloc={alloc}")])].into();
+        let options = EventsOptionsBuilder::default().since(&since).filters(&filters).build();
+        matches!(pin!(docker.events(Some(options))).next().await, Some(Ok(_)))
     }
 
     /// True if other containers share this one's network. Its restart would leave them in a disconnected namespace.

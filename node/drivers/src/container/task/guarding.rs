@@ -44,6 +44,8 @@ impl ContainerTask {
         let outcome = match (until, live.lease.take()) {
             (None, None) => Ok(false),
             (None, Some(lease)) => {
+                // The next agent kills a container that has this record and no guard.
+                self.engine.save_guarded(self.alloc, false).await;
                 lease.dismiss().await;
                 Ok(false)
             }
@@ -68,5 +70,6 @@ impl ContainerTask {
         };
         self.emit(DriverEvent::Guarded { alloc: self.alloc, attempt, outcome }).await;
         self.save_running().await;
+        self.record_guard().await;
     }
 }
