@@ -163,3 +163,22 @@ fn bare_mount_point_gets_neither_the_service_nor_its_data() {
     home.sh(mount);
     assert_eq!(inside(home, "shop/db", "cat /media/film"), "film");
 }
+
+#[test]
+fn renamed_project_is_refused_while_its_container_runs() {
+    if !can_run("renamed_project_is_refused_while_its_container_runs") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    deploy(host, "shop", "'./data:/data'");
+    inside(host, "shop/db", "echo one >/data/rows");
+
+    host.sh("mv shop store");
+    let refusal = run(host, "/root/store", &["deploy"]).unwrap_err();
+    assert!(refusal.contains("under the old name /root/shop/data"), "{refusal}");
+
+    host.sh(&remedy(&refusal, "dunlin rm").join(" "));
+    until("the deploy to be accepted", TIMEOUT, || run(host, "/root/store", &["deploy"]));
+    assert_eq!(inside(host, "store/db", "cat /data/rows"), "one");
+}

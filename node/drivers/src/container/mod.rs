@@ -23,6 +23,7 @@ mod old_data;
 mod operations;
 pub(crate) mod options;
 pub(crate) mod peers;
+mod renamed;
 pub(crate) mod report;
 pub(crate) mod resolv;
 pub(crate) mod saved;

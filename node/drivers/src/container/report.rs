@@ -28,7 +28,7 @@ const PROJECT: &str = "com.docker.compose.project";
 pub(super) const OURS: &str = "dunlin.alloc";
 
 /// A path that takes longer is left out, so that a share which hangs does not cost the whole report.
-const PATH_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const PATH_TIMEOUT: Duration = Duration::from_secs(8);
 /// Hashing a file of this size takes about half of a freeze.
 const SLOW_FILE_SIZE: u64 = 256 << 20;
 
@@ -66,8 +66,14 @@ impl Drivers {
         };
         let Ok(docker) = engine.client() else { return Report::default() };
         let watch = matches!(inquiry.occasion, Occasion::NewHome { is_complete: false, .. });
-        let (findings, running) = tokio::join!(findings(&docker, &inquiry.names, watch), running(&docker));
+        let writers = async {
+            let running = running(&docker).await;
+            (engine.find_renamed(&docker, &running, &inquiry.written).await, running)
+        };
+        let (findings, (mut renamed, running)) = tokio::join!(findings(&docker, &inquiry.names, watch), writers);
         let project = stack.as_ref().map(|stack| stack.as_str());
+        // A deploy replaces the containers of its own stack.
+        renamed.retain(|mount| mount.stack.as_deref() != project);
         let mut containers: Vec<Container> =
             running.iter().filter_map(|summary| foreign(summary, project, &inquiry.names)).collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
@@ -75,7 +81,7 @@ impl Drivers {
         for image in &inquiry.images {
             image_volumes.extend(engine.find_image_volumes(&docker, image).await.map(|paths| (image.clone(), paths)));
         }
-        Report { findings, containers, image_volumes, changed: [] }
+        Report { findings, containers, image_volumes, renamed, changed: [] }
     }
 }
 
@@ -201,6 +207,12 @@ pub(super) fn writes(summary: &ContainerSummary, name: &VolumeName) -> bool {
         false => mount.name.as_ref() == Some(&name.0),
     };
     summary.mounts.iter().flatten().any(|mount| mount.rw == Some(true) && is_it(mount))
+}
+
+/// The source and the target of each writable mount of a host's path.
+pub(super) fn list_written_paths(mounts: &[MountPoint]) -> Vec<(String, String)> {
+    let written = mounts.iter().filter(|mount| mount.rw == Some(true) && mount.typ.as_deref() == Some("bind"));
+    written.filter_map(|mount| mount.source.clone().zip(mount.destination.clone())).collect()
 }
 
 /// The value of a container's label.

@@ -222,6 +222,9 @@ pub struct Inquiry {
     /// Images whose `VOLUME` paths to look up.
     #[serde(default)]
     pub images: BTreeSet<String>,
+    /// The paths that get a new writer. The report says which of them are in use under an earlier name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub written: BTreeSet<String>,
 }
 
 /// The reason for an [`Inquiry`].
@@ -252,9 +255,25 @@ pub struct Report {
     /// The `VOLUME` paths of each queried image that the node has.
     #[serde(default)]
     pub image_volumes: BTreeMap<String, BTreeSet<String>>,
+    /// The writers that have one of [`Inquiry::written`] under an earlier name. Version 0.4.0 does not say.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub renamed: Vec<RenamedMount>,
     /// Version 0.2.0 rejects a report without this field. Its own lists of changed files are ignored.
     #[serde(skip_deserializing)]
     pub changed: [(); 0],
+}
+
+/// A writable mount of a running container, whose source has been renamed since the container started.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RenamedMount {
+    /// The queried path. It is the mounted file or folder, holds it, or lies in it.
+    pub path: String,
+    /// The mount's source before the rename.
+    pub source: String,
+    /// The container's name.
+    pub container: String,
+    /// The container's stack, if dunlin has started it.
+    pub stack: Option<String>,
 }
 
 /// The reports of the nodes that answered.

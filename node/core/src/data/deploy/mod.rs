@@ -38,8 +38,8 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{FileTree, Home, Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 pub use facts::{
-    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, SlowFile, Survey,
-    copy_name,
+    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, RenamedMount, Report,
+    SlowFile, Survey, copy_name,
 };
 pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;
@@ -49,7 +49,7 @@ pub use unnamed::{UnnamedVolumes, describe_unnamed};
 
 use crate::contract::DeployOptions;
 use crate::view::View;
-use crate::view::mounts::normalize;
+use crate::view::mounts::{binds, normalize};
 
 /// A deploy whose storage is not decided yet.
 #[derive(Clone, Debug)]
@@ -140,10 +140,13 @@ impl Deploy {
             paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect_set();
         let has_containers = self.services.values().any(|service| matches!(service.spec.workload, Workload::Docker(_)));
         let is_new = cluster.in_force.is_empty() && has_containers;
-        (is_new || !names.is_empty()).then(|| Inquiry {
+        let written_before = list_written(cluster.in_force.values().map(|service| &**service));
+        let written = &list_written(self.services.values()) - &written_before;
+        (is_new || !names.is_empty() || !written.is_empty()).then(|| Inquiry {
             occasion: Occasion::Deploy(self.stack.clone()),
             names,
             images: BTreeSet::new(),
+            written,
         })
     }
 
@@ -187,6 +190,7 @@ impl Deploy {
         let (running, in_the_way) = notes::about_compose(&self.stack, &homes, cluster, survey);
         notes.extend(running);
         obstacles.extend(in_the_way);
+        obstacles.extend(Obstacle::find_renamed(&treatments, cluster, survey));
         if obstacles.is_empty() { Ok(Decided { services, homes, detached, notes }) } else { Err(obstacles) }
     }
 
@@ -240,6 +244,12 @@ impl Deploy {
         };
         found.into_iter().filter_map(home).collect()
     }
+}
+
+/// The host paths that services mount for writing.
+fn list_written<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeSet<String> {
+    let mounts = services.flat_map(|service| binds(&service.spec));
+    mounts.filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path).collect_set()
 }
 
 /// The treatment of each path, and the services with those treatments applied.

@@ -1,5 +1,6 @@
 //! The reasons for refusing a deploy because of its data or files.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -8,8 +9,9 @@ use core::fmt;
 use dunlin_gossip::limits::{MAX_FOLDER, MAX_SPEC};
 use dunlin_gossip::model::{ServiceKey, VolumeName};
 
-use super::facts::{Cluster, Survey};
+use super::facts::{Cluster, RenamedMount, Survey};
 use super::notes::{ComposeProject, place, quoted};
+use super::paths::Treatment;
 use crate::contract::{Message, Rejection, VolumeRejection};
 use crate::images::stored::MAX_STORED_FILES;
 use crate::text::listed;
@@ -29,6 +31,8 @@ pub enum Obstacle {
     PathTooLong { path: String },
     /// Containers of Docker Compose still write to data that the deploy would mount.
     ComposeWrites { volume: VolumeName, project: ComposeProject },
+    /// A container on this node still writes to a path of the deploy, which had another name when it started.
+    Renamed { mount: RenamedMount, node: String },
     /// A service would no longer find its volume, folder or changed file at this path of the container.
     Replaces { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
     /// A new mount or mode would take an unnamed volume with data from a service.
@@ -47,6 +51,19 @@ impl Obstacle {
         let target = survey.keys().find(|node| !is_here || **node != cluster.me);
         let target = target.map_or_else(|| "NODE".to_string(), |node| cluster.name(*node));
         Self::CannotTravel { path: path.to_string(), target, here: is_here.then(|| cluster.name(cluster.me)) }
+    }
+
+    /// The obstacle for the first path that would get a second writer after a rename. A shipped copy has none.
+    pub(super) fn find_renamed(
+        treatments: &BTreeMap<String, Treatment>,
+        cluster: &Cluster,
+        survey: &Survey,
+    ) -> Option<Self> {
+        survey.iter().find_map(|(node, report)| {
+            let mut mounts = report.renamed.iter();
+            let mount = mounts.find(|mount| !matches!(treatments.get(&mount.path), Some(Treatment::Copied(_))))?;
+            Some(Self::Renamed { mount: mount.clone(), node: cluster.name(*node) })
+        })
     }
 
     fn message(&self) -> Message {
@@ -80,6 +97,13 @@ impl Obstacle {
                 let Message { error, remedy } = project.message();
                 (format!("{} is in use: {error}", volume.describe()), remedy)
             }
+            Self::Renamed { mount: RenamedMount { path, source, container, stack }, node } => (
+                format!("{path} is in use: {container} on {node} still writes there, under the old name {source}"),
+                match stack {
+                    Some(stack) => format!("rename it back, or run `dunlin rm {stack}` and deploy once it has stopped"),
+                    None => format!("stop it on that node: `docker stop {container}`"),
+                },
+            ),
             Self::Replaces { service, target, old, node } => (
                 format!("{service} would no longer find its data in {target}: {} on {}", old.describe(), place(node)),
                 format!("mount it as before, or continue without it: `--switch-data {}`", quoted(&old.0)),

@@ -125,7 +125,12 @@ async fn report_names_the_volumes_of_an_image_that_the_engine_has() {
     let Some(image) = image("report_names_the_volumes", &["VOLUME /data"]) else { return };
     let host = Host::new().await;
     let images = [image.name.clone(), "dunlin-test/missing".to_owned()].into();
-    let inquiry = Inquiry { occasion: Occasion::Deploy(StackName::new("t").unwrap()), names: [].into(), images };
+    let inquiry = Inquiry {
+        occasion: Occasion::Deploy(StackName::new("t").unwrap()),
+        names: [].into(),
+        images,
+        written: [].into(),
+    };
     let expected = [(image.name.clone(), ["/data".to_owned()].into())].into();
     assert_eq!(host.drivers.report(&inquiry).await.image_volumes, expected);
 }

@@ -150,8 +150,12 @@ async fn replica_does_not_start_on_a_restore_that_is_under_way() {
     let script = "echo half > /data/rows; sleep 1000";
     docker(&["run", "-d", "--label", &label, "-v", &mount, &image.name, "/bin/sh", "-c", script]).unwrap();
     let names = [VolumeName(folder.clone())].into();
-    let inquiry =
-        Inquiry { occasion: Occasion::NewHome { is_complete: false, had_data: true }, names, images: [].into() };
+    let inquiry = Inquiry {
+        occasion: Occasion::NewHome { is_complete: false, had_data: true },
+        names,
+        images: [].into(),
+        written: [].into(),
+    };
     assert_eq!(host.drivers.report(&inquiry).await.containers.len(), 1);
     let start = |host: &Host, attempt| {
         let spec = shipping(host.spec(attempt, &image.name, "cat /it/rows"), &folder, false, Purpose::Seed, vec![]);

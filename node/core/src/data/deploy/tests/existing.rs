@@ -144,3 +144,15 @@ fn single_file_is_no_cache_folder_even_while_its_home_is_silent() {
         assert_eq!(silent.decide().services, first.services);
     }
 }
+
+#[test]
+fn path_that_is_written_under_an_old_name_is_refused_even_if_it_has_a_home() {
+    let mut world = data().home("/p/data", 1);
+    assert!(world.deploy.inquiry(&world.cluster).unwrap().written.contains("/p/data"));
+
+    // The golden bytes of such a report.
+    let report = r#"{"findings":{},"containers":[],
+        "renamed":[{"path":"/p/data","source":"/old/data","container":"old-db-1","stack":"old"}]}"#;
+    world.survey.insert(node(1), serde_json::from_str(report).unwrap());
+    assert!(world.refusal().contains("`dunlin rm old`"));
+}
