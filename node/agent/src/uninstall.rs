@@ -154,7 +154,7 @@ pub fn delete_state(data: &Path) -> Result<Vec<PathBuf>, UninstallError> {
     for path in logs.chain(STATE_FILES.iter().map(|name| data.join(name))) {
         delete(&path).map_err(system_error(&path))?;
     }
-    let parents = [replicas.clone(), allocs.clone(), copies.clone(), data.to_owned()];
+    let parents = [replicas.clone(), allocs.clone(), copies.clone(), data.join("journals"), data.to_owned()];
     for folder in [entries(&replicas), entries(&copies), parents.to_vec()].concat() {
         let _has_data = fs::remove_dir(folder);
     }

@@ -82,5 +82,6 @@ pub use counts::Counts;
 pub use dunlin_placement::TOGETHER;
 pub use engine::Node;
 pub use forecast::host_paths::NeededPaths;
+pub use forecast::journals::LoneMount;
 pub use journal::Touched;
 pub use poison::PLANTED_PANIC;

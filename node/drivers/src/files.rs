@@ -106,6 +106,11 @@ impl AllocDirs {
         self.root.with_file_name("folder-copies")
     }
 
+    /// The folder with the journals of databases that are mounted as single files.
+    pub(crate) fn journals(&self) -> PathBuf {
+        self.root.with_file_name("journals")
+    }
+
     /// The folder that names the data that has the mark of a cut.
     pub(crate) fn marked(&self) -> PathBuf {
         self.root.with_file_name("marked")

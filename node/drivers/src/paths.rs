@@ -2,13 +2,14 @@
 //!
 //! The CLI and the agents use the same functions, so that their findings can be compared. Every walk is bounded.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dunlin_core::data::deploy::{Finding, Kind, may_ship_unasked};
+use dunlin_core::data::deploy::{Finding, Kind, SQLITE, may_ship_unasked};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
 
@@ -123,6 +124,23 @@ pub(crate) fn read_at_most(path: &Path, most: usize) -> io::Result<Option<Vec<u8
     let mut bytes = Vec::new();
     File::open(path)?.take(most as u64 + 1).read_to_end(&mut bytes)?;
     Ok((bytes.len() <= most).then_some(bytes))
+}
+
+/// The first page of a regular file. Anything else reads as empty, because a pipe or a kernel's file can block.
+pub(crate) fn read_head(path: &Path) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    let metadata = fs::metadata(path)?;
+    if metadata.is_file() && metadata.len() > 0 {
+        File::open(path)?.take(4_096).read_to_end(&mut head)?;
+    }
+    Ok(head)
+}
+
+/// Selects the paths that are SQLite databases. One that cannot be read counts as none.
+#[must_use]
+pub fn select_databases(mut paths: BTreeSet<String>) -> BTreeSet<String> {
+    paths.retain(|path| read_head(path.as_ref()).is_ok_and(|head| head.starts_with(SQLITE)));
+    paths
 }
 
 /// True if files at or below a path keep changing. If one has just changed, blocks for [`QUIET`] and checks again.

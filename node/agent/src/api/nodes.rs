@@ -20,6 +20,7 @@ use super::copies::list_with_missing_tails;
 use super::router::{ApiCall, Router};
 use crate::data::copies::host_paths::{find_bare_mount_point, list_missing};
 use crate::data::copies::peers::{BARE_MOUNT_POINT, MISSING_PATHS};
+use crate::data::survey::{DATABASES, select_databases};
 
 /// How long a forecast waits for a host to look at its paths. A guess.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,6 +38,7 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
     let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
     let supposed = call.context.handle.read(suppose).await??;
+    let supposed = check_journals(&call.context, supposed).await?;
     let mut supposed = check_host_paths(&call.context, supposed).await?;
     let is_promotion = |change: &DataChange| [DataChange::PROMOTE, DataChange::TAKE_OVER].contains(&&*change.action);
     if supposed.data.iter().any(is_promotion) {
@@ -65,6 +67,7 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         else {
             continue;
         };
+        let supposed = check_journals(&call.context, supposed).await?;
         let supposed = check_host_paths(&call.context, supposed).await?;
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
@@ -93,6 +96,35 @@ async fn check_host_paths(context: &Context, supposed: Supposed) -> Result<Suppo
             Ok(Ok(None)) => {}
             Ok(Ok(Some(path))) => supposed.record_missing_path(need, Some(&path)),
             Ok(Err(_)) | Err(_) => supposed.record_missing_path(need, None),
+        }
+    }
+    Ok(supposed)
+}
+
+/// Adds a risk for each SQLite database that is mounted as a single file, and would be replaced by its copy.
+async fn check_journals(context: &Context, supposed: Supposed) -> Result<Supposed, Rejection> {
+    let (homes, mut supposed) =
+        context.handle.read(move |node| (supposed.list_lone_mounts(node.view()), supposed)).await?;
+    let mut questions = Vec::new();
+    for (home, mounts) in &homes {
+        let paths = mounts.iter().map(|mount| mount.path.clone()).collect();
+        questions.push(timeout(PATHS_TIMEOUT, async move {
+            if *home == context.me {
+                return Ok(select_databases(paths).await);
+            }
+            DATABASES.ask(&context.net, *home, &paths).await
+        }));
+    }
+
+    let answers = join_all(questions).await;
+    for ((home, mounts), answer) in homes.into_iter().zip(answers) {
+        // Nearly all such paths are folders, so a home that is down or runs version 0.4.0 is no cause for an alarm.
+        let Ok(Ok(databases)) = answer else {
+            tracing::info!(%home, ?answer, "a forecast cannot tell which paths of a host are databases");
+            continue;
+        };
+        for mount in mounts.into_iter().filter(|mount| databases.contains(&mount.path)) {
+            supposed.record_missing_journal(mount);
         }
     }
     Ok(supposed)

@@ -101,6 +101,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         ready(())
     });
     router.answer(&survey::PATH_CONTENT, |_, path| survey::read_content(path));
+    router.answer(&survey::DATABASES, |_, paths| survey::select_databases(paths));
     router.answer(&copies::MISSING_PATHS, |_, paths| host_paths::list_missing(paths));
     router.answer(&copies::BARE_MOUNT_POINT, |_, mount_points| host_paths::find_bare_mount_point(mount_points));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));
@@ -219,6 +220,7 @@ mod tests {
             r#"{"path-content":"/a"}"#,
             r#"[{"path":"","kind":{"File":"61"},"uid":0,"gid":0,"mode":420}]"#,
         );
+        golden.check_query(&survey::DATABASES, r#"{"databases":["/a","/b"]}"#, r#"["/b"]"#);
         golden.check_query(&copies::MISSING_PATHS, r#"{"missing-paths":["/a","/b"]}"#, r#"["/b"]"#);
         golden.check_query(&copies::BARE_MOUNT_POINT, r#"{"bare-mount-point":{"/a/b":"/a"}}"#, r#""/a""#);
         let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;

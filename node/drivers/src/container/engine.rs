@@ -16,6 +16,7 @@ mod digests;
 mod head;
 mod image_env;
 mod image_volumes;
+mod journals;
 mod labels;
 mod logins;
 mod long_calls;
@@ -88,6 +89,8 @@ pub(crate) struct Engine {
     is_podman: AtomicBool,
     is_runtime_hung: AtomicBool,
     warnings: warnings::Warnings,
+    /// Held while journals are taken out of containers.
+    saving_journals: tokio::sync::Mutex<()>,
     pulls: Pulls,
     logins: logins::Logins,
     sockets: watch::Sender<SocketOffers>,
@@ -185,6 +188,7 @@ impl Engine {
             is_podman: AtomicBool::new(false),
             is_runtime_hung: AtomicBool::new(false),
             warnings: warnings::Warnings::new(),
+            saving_journals: tokio::sync::Mutex::default(),
             pulls,
             logins: logins::Logins::default(),
             sockets: watch::Sender::default(),
@@ -313,6 +317,9 @@ impl Engine {
         let Ok(docker) = self.client() else { return false };
         if let Err(error) = self.import_earlier_volumes(&docker).await {
             tracing::warn!(id, %error, "a container stays, because it may have unnamed volumes");
+            return false;
+        }
+        if !self.rescue_journals(id).await {
             return false;
         }
         let options = RemoveContainerOptionsBuilder::default().force(true).build();

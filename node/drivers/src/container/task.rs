@@ -111,7 +111,11 @@ impl ContainerTask {
         };
         self.needs_guard = self.engine.was_guarded(alloc).await;
         match exit {
-            Some(exit) => self.last = Some((attempt, exit)),
+            Some(exit) => {
+                self.last = Some((attempt, exit));
+                let engine = Arc::clone(&self.engine);
+                tokio::spawn(async move { engine.record_file_states(&found.id).await });
+            }
             None => {
                 self.live = Some(self.track(found).await);
                 self.save_running().await;
@@ -484,6 +488,7 @@ impl ContainerTask {
         self.unconfirmed_exit = None;
         self.watch_ended();
         self.save_running().await;
+        self.engine.record_file_states(&live.id).await;
         // The core must know of the data before it lets another node start the replica.
         for written in self.engine.implicit.find_writes_of(self.alloc).await {
             self.emit(DriverEvent::Written(Box::new(written))).await;
@@ -519,8 +524,13 @@ impl ContainerTask {
     /// Removes the files and then the containers. In the other order, a crash in between would leave secrets behind.
     async fn remove_all(&self) {
         output::save(&self.engine, self.alloc).await;
+        let listed = self.engine.list(Some(self.alloc)).await;
+        for old in listed.iter().flatten() {
+            // This is much faster while the files that the container mounts are there.
+            let _removal_tries_again = self.engine.rescue_journals(&old.id).await;
+        }
         self.engine.forget(self.alloc).await;
-        match self.engine.list(Some(self.alloc)).await {
+        match listed {
             Ok(found) => {
                 for old in found {
                     self.engine.remove(&old.id).await;

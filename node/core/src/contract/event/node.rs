@@ -62,6 +62,8 @@ coded_enum! {
         "wrong-digest" => WrongDigest { peer: String, digest: String },
         /// The container engine created a container with a warning, for example that it discarded a limit.
         "engine-warning" => EngineWarning { service: String, text: String },
+        /// A database that is mounted as a single file has changed without its journal, which stays in an archive.
+        "journal-set-aside" => JournalSetAside { file: String, archive: String },
         /// Too many events occurred at once, and some are missing.
         "events-dropped" => EventsDropped { count: u64 },
     }
@@ -87,6 +89,7 @@ impl NodeEvent {
             | Self::NetworkRepaired { .. }
             | Self::WrongDigest { .. }
             | Self::EngineWarning { .. }
+            | Self::JournalSetAside { .. }
             | Self::EventsDropped { .. } => NoticeLevel::Warn,
             Self::DiskFailed { .. }
             | Self::HostFailed { .. }
@@ -157,6 +160,9 @@ impl fmt::Display for NodeEvent {
                 write!(f, "{peer} sent a damaged image blob ({digest:.19}), which is not stored; check its disk")
             }
             Self::EngineWarning { service, text } => write!(f, "the container engine warns about {service}: {text}"),
+            Self::JournalSetAside { file, archive } => {
+                write!(f, "{file} has changed without its journal, and may lack the writes in {archive}")
+            }
             Self::EventsDropped { count } => write!(f, "dropped {count} events: too many occurred at once"),
         }
     }

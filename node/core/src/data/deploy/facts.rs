@@ -258,6 +258,9 @@ pub struct Report {
     /// The writers that have one of [`Inquiry::written`] under an earlier name. Version 0.4.0 does not say.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renamed: Vec<RenamedMount>,
+    /// The queried paths that are SQLite databases. Version 0.4.0 does not say.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub databases: BTreeSet<String>,
     /// Version 0.2.0 rejects a report without this field. Its own lists of changed files are ignored.
     #[serde(skip_deserializing)]
     pub changed: [(); 0],

@@ -8,13 +8,14 @@
 //!
 //! Reading order: `facts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
-//! changed specifications), `notes`, `protection`, `unnamed` and `obstacles` (the messages).
+//! changed specifications), `notes`, `journals`, `protection`, `unnamed` and `obstacles` (the messages).
 
 pub(crate) mod apply;
 mod continuity;
 pub(crate) mod facts;
 mod holders;
 pub(crate) mod host_paths;
+pub(crate) mod journals;
 mod last_deploy;
 mod layout;
 mod notes;
@@ -43,6 +44,7 @@ pub use facts::{
 };
 pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;
+pub use paths::SQLITE;
 pub use paths::portable::may_ship_unasked;
 use paths::{Rules, Treatment};
 pub use unnamed::{UnnamedVolumes, describe_unnamed};
@@ -185,6 +187,7 @@ impl Deploy {
             }
         }
         notes.extend(notes::about_paths(&Rules::new(&self, cluster, survey), &treatments, &services));
+        notes.extend(journals::warn(&self, survey));
         notes.extend(notes::about_found(&found, cluster, survey));
         let homes = self.found_homes(&services, found, survey);
         let (running, in_the_way) = notes::about_compose(&self.stack, &homes, cluster, survey);

@@ -11,6 +11,7 @@ use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName
 
 use super::facts::{Cluster, Kind, LocalPath, Report, SlowFile, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
+use super::journals::describe_remedy;
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
 use crate::contract::Message;
@@ -29,6 +30,8 @@ pub enum Note {
     Found { volume: VolumeName, node: String },
     /// Data that was found has a file that may be too large for the pause of a copy.
     SlowToCopy(SlowFile),
+    /// A service mounts an SQLite database without its folder, so the journal lies in the container.
+    JournalStaysBehind { path: String, target: String },
     /// These nodes did not report whether they have a volume or folder that now starts empty.
     NotAsked { volume: VolumeName, nodes: Vec<String> },
     /// An operator declared a node as the home of a volume or folder, but the node does not have it.
@@ -353,6 +356,12 @@ impl fmt::Display for Note {
                 f,
                 "{path:?} on {file_system} may be too large to copy while it changes; backups then need \
                  x-dunlin.copy_pause"
+            ),
+            Self::JournalStaysBehind { path, target } => write!(
+                f,
+                "SQLite's journal of {path} gets no copy, so a takeover, a move or a restore can lose rows or corrupt \
+                 it; {}",
+                describe_remedy(target)
             ),
             Self::FolderForFile { path } => {
                 write!(f, "{path} does not exist and becomes a folder; if a file is meant, create it and deploy again")

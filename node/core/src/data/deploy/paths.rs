@@ -21,7 +21,7 @@ use super::{Deploy, Obstacle};
 use crate::view::mounts::{binds, is_cache, is_within, list_enclosing};
 
 /// The first bytes of an SQLite database.
-const SQLITE: &[u8] = b"SQLite format 3\0";
+pub const SQLITE: &[u8] = b"SQLite format 3\0";
 
 /// How a mounted path is provided.
 #[derive(Clone, PartialEq, Eq, Debug)]

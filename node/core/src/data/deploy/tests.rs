@@ -15,6 +15,7 @@ use crate::view::mounts::{self, is_within};
 
 mod continuity;
 mod existing;
+mod journals;
 mod portable;
 
 const BESIDE: PathUse = PathUse { is_beside: true, may_create: true, is_shared: false };

@@ -26,6 +26,7 @@ impl Engine {
 
     async fn create(&self, spec: &StartSpec) -> Result<String, CreateError> {
         let docker = self.client().map_err(CreateError::Failed)?;
+        self.save_earlier_journals(&docker, &spec.replica).await.map_err(CreateError::Failed)?;
         let bindings = self.port_map(spec).await.map_err(CreateError::Failed)?;
         let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
         self.resolvers.wait_for_first_probe().await;
@@ -59,6 +60,10 @@ impl Engine {
                 if let Err(error) = self.watch_volumes(&docker, spec, &made.id, unnamed).await {
                     self.remove(&made.id).await;
                     return Err(error);
+                }
+                if let Err(failure) = self.provide_journals(&docker, spec, &made.id).await {
+                    self.remove(&made.id).await;
+                    return Err(CreateError::Failed(failure));
                 }
                 self.name_container(&docker, spec, &made.id).await;
                 self.warnings.record(&spec.replica.service, &made.warnings);

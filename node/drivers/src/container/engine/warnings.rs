@@ -36,9 +36,13 @@ impl Warnings {
         }
         for text in warnings.iter().map(|text| one_line(text)).filter(|text| !text.is_empty()) {
             if seen.insert((service.clone(), text.clone())) {
-                let _full = self.sender.try_send(NodeEvent::EngineWarning { service: service.to_string(), text });
+                self.send(NodeEvent::EngineWarning { service: service.to_string(), text });
             }
         }
+    }
+
+    pub(super) fn send(&self, event: NodeEvent) {
+        let _full = self.sender.try_send(event);
     }
 
     async fn next(&self) -> NodeEvent {

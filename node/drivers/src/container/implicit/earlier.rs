@@ -12,6 +12,7 @@ use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, Slot, VolumeName};
 use dunlin_gossip::time::Wall;
+use futures_util::future::join_all;
 
 use super::unnamed::find_content;
 use super::watchlist::{EMPTY, Entry, fingerprint, walk_files};
@@ -45,6 +46,10 @@ impl Engine {
 
     async fn import(&self, docker: &Docker) -> Result<(), Error> {
         let containers = call(self.list_own(docker)).await?;
+        // Version 0.4.0 has not recorded which containers may have a journal.
+        join_all(containers.iter().filter(|it| is_running(it)).map(|it| self.adopt_journals(it)).collect::<Vec<_>>())
+            .await;
+
         let mut all = find_earlier(self.node(), &containers);
         for earlier in &mut all {
             let id = earlier.container.id.as_deref().unwrap_or_default();

@@ -9,6 +9,7 @@ mod failures;
 mod host;
 mod images;
 mod implicit;
+mod journals;
 mod keys;
 mod names;
 mod options;

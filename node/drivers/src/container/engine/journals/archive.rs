@@ -1,0 +1,122 @@
+//! Copies a file's journal out of a stopped container into a tar archive, and from there into a new container.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use bollard::Docker;
+use bollard::errors::Error;
+use bollard::models::MountPoint;
+use bollard::query_parameters::{DownloadFromContainerOptions, UploadToContainerOptions};
+use bytes::{Buf as _, Bytes};
+use futures_util::stream::{self, LocalBoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tokio::io::AsyncReadExt as _;
+use tokio::runtime::Handle;
+
+use super::records::MountedFile;
+use crate::container::calls::{call, status, text};
+use crate::keeper::record::create_private;
+
+/// The endings that SQLite adds to a database's name. It rebuilds `-shm` from the first.
+const ENDINGS: [&str; 2] = ["-wal", "-journal"];
+/// The size of an upload's pieces.
+const PIECE: usize = 64 << 10;
+
+/// Reads an answer of the engine on a thread that may block.
+struct Answer<'a> {
+    pieces: LocalBoxStream<'a, Result<Bytes, Error>>,
+    rest: Bytes,
+}
+
+impl Read for Answer<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            match Handle::current().block_on(call(self.pieces.try_next())) {
+                Ok(Some(piece)) => self.rest = piece,
+                Ok(None) => return Ok(0),
+                Err(error) if status(&error) == Some(404) => return Err(ErrorKind::NotFound.into()),
+                Err(error) => return Err(io::Error::other(text(&error))),
+            }
+        }
+        (&mut self.rest).reader().read(buffer)
+    }
+}
+
+/// Writes an archive with a file's journals, and syncs it. False if the container has none. Blocks.
+pub(super) fn download(docker: &Docker, file: &MountedFile, mounts: &[MountPoint], to: &Path) -> io::Result<bool> {
+    // To read one path, the engine sets up all mounts. It would create a missing source as an empty folder.
+    let sources = mounts.iter().filter(|mount| mount.typ.as_deref() == Some("bind")).flat_map(|mount| &mount.source);
+    if sources.map(Path::new).all(Path::exists) {
+        match write_archive(to, |archive| copy_by_path(docker, file, archive)) {
+            Ok(has_journal) => return Ok(has_journal),
+            Err(error) => tracing::info!(file.container, %error, "reads a whole container to find a journal"),
+        }
+    }
+
+    let paths = ENDINGS.map(|ending| PathBuf::from(format!("{}{ending}", file.target.trim_start_matches('/'))));
+    let export = docker.export_container(&file.container).boxed_local();
+    write_archive(to, |archive| copy_files(export, archive, |path| paths.iter().any(|wanted| wanted == path)))
+}
+
+fn write_archive(to: &Path, fill: impl FnOnce(&mut tar::Builder<File>) -> io::Result<bool>) -> io::Result<bool> {
+    let mut archive = tar::Builder::new(create_private(to)?);
+    let has_files = fill(&mut archive)?;
+    if has_files {
+        archive.into_inner()?.sync_all()?;
+    }
+    Ok(has_files)
+}
+
+fn copy_by_path(docker: &Docker, file: &MountedFile, to: &mut tar::Builder<File>) -> io::Result<bool> {
+    let mut has_files = false;
+    for ending in ENDINGS {
+        let options = DownloadFromContainerOptions { path: format!("{}{ending}", file.target) };
+        let answer = docker.download_from_container(&file.container, Some(options)).boxed_local();
+        match copy_files(answer, to, |path| path.components().count() == 1) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            copied => has_files |= copied?,
+        }
+    }
+    Ok(has_files)
+}
+
+/// Copies the wanted files of an engine's archive, without their folders. False if none has content.
+fn copy_files(
+    pieces: LocalBoxStream<'_, Result<Bytes, Error>>,
+    to: &mut tar::Builder<File>,
+    is_wanted: impl Fn(&Path) -> bool,
+) -> io::Result<bool> {
+    let mut has_files = false;
+    for entry in tar::Archive::new(Answer { pieces, rest: Bytes::new() }).entries()? {
+        let entry = entry?;
+        let path = entry.path()?.into_owned();
+        let original = entry.header();
+        if !original.entry_type().is_file() || entry.size() == 0 || !is_wanted(&path) {
+            continue;
+        }
+
+        let mut header = tar::Header::new_gnu();
+        header.set_size(entry.size());
+        header.set_mode(original.mode()?);
+        header.set_uid(original.uid()?);
+        header.set_gid(original.gid()?);
+        header.set_mtime(original.mtime()?);
+        to.append_data(&mut header, path.file_name().unwrap_or_default(), entry)?;
+        has_files = true;
+    }
+    Ok(has_files)
+}
+
+/// Unpacks an archive beside a mounted file, with the owners and modes that it has.
+pub(super) async fn upload(docker: Docker, file: &MountedFile, archive: &Path) -> Result<(), Error> {
+    let pieces = stream::try_unfold(tokio::fs::File::open(archive).await?, async |mut archive| {
+        let mut piece = Vec::with_capacity(PIECE);
+        let count = archive.read_buf(&mut piece).await?;
+        Ok((count > 0).then(|| (Bytes::from(piece), archive)))
+    });
+    let path = Path::new(&file.target).with_file_name("").display().to_string();
+    // Podman's default is the container's user.
+    let options = UploadToContainerOptions { path, copy_uidgid: Some("false".to_owned()), ..Default::default() };
+    docker.upload_to_container(&file.container, Some(options), bollard::body_try_stream(pieces)).await
+}

@@ -1,0 +1,109 @@
+//! Tests that the journal beside a single mounted file reaches the next container, and no other database.
+
+use std::fs;
+use std::path::PathBuf;
+
+use dunlin_core::contract::{Exit, NodeEvent, StartSpec};
+use dunlin_gossip::model::{ContainerOption, HostPath, Mount, MountSource, Slot, Workload};
+use dunlin_test_host::wait::until_true;
+
+use super::host::{Host, TIMEOUT, image};
+
+const WRITE: &str = "echo rows >/app/db-wal; echo undo >/app/db-journal; chown 7:8 /app/db-wal; chmod 640 /app/db-wal";
+const HAS_JOURNAL: &str = "[ \"$(echo $(cat /app/db-*; stat -c %u:%g:%a /app/db-wal))\" = 'undo rows 7:8:640' ]";
+const HAS_NONE: &str = "[ \"$(ls /app)\" = db ]";
+
+fn make_database(host: &Host) -> PathBuf {
+    let path = host.dir.path().join("db");
+    fs::write(&path, "SQLite format 3\0").unwrap();
+    path
+}
+
+fn spec(host: &Host, attempt: u32, image: &str, script: &str) -> StartSpec {
+    let path = host.dir.path().join("db").display().to_string();
+    let source = MountSource::Host(HostPath { path, create: true, ..HostPath::default() });
+    let mut spec = host.spec(attempt, image, script);
+    let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
+    container.options =
+        vec![ContainerOption::Mounts(vec![Mount { target: "/app/db".into(), read_only: false, source }])];
+    spec
+}
+
+/// Runs a script that has to succeed.
+async fn run(host: &mut Host, attempt: u32, image: &str, script: &str) {
+    host.run(spec(host, attempt, image, script)).await;
+    assert_eq!(host.exit(attempt).await, Exit::Code(0), "attempt {attempt}: {}", host.log(None).await);
+}
+
+async fn remove_containers(host: &Host) {
+    host.forget();
+    host.no_containers().await;
+}
+
+#[tokio::test]
+async fn journal_outlives_its_containers_until_the_database_deletes_it() {
+    let Some(image) = image("journal_outlives_its_containers_until_the_database_deletes_it", &[]) else { return };
+    let mut host = Host::new().await;
+    make_database(&host);
+    run(&mut host, 1, &image.name, WRITE).await;
+    run(&mut host, 2, &image.name, HAS_JOURNAL).await;
+
+    remove_containers(&host).await;
+    host = host.restart(async || {}).await;
+    host.adopted().await;
+    run(&mut host, 3, &image.name, &format!("{HAS_JOURNAL} && echo more >>/app/db")).await;
+    run(&mut host, 4, &image.name, &format!("{HAS_JOURNAL} && rm /app/db-*")).await;
+
+    remove_containers(&host).await;
+    assert_eq!(fs::read_dir(host.dir.path().join("journals")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn journal_of_a_replaced_or_changed_file_is_set_aside() {
+    let Some(image) = image("journal_of_a_replaced_or_changed_file_is_set_aside", &[]) else { return };
+    let mut host = Host::new().await;
+    let database = make_database(&host);
+    run(&mut host, 1, &image.name, WRITE).await;
+
+    fs::rename(&database, database.with_extension("old")).unwrap();
+    make_database(&host);
+    run(&mut host, 2, &image.name, &format!("{HAS_NONE} && ({WRITE})")).await;
+
+    fs::write(&database, "SQLite format 3\0from a backup").unwrap();
+    run(&mut host, 3, &image.name, &format!("{HAS_NONE} && ({WRITE})")).await;
+
+    remove_containers(&host).await;
+    let mut other = spec(&host, 4, &image.name, HAS_NONE);
+    other.replica.slot = Slot::Number(2);
+    host.run(other).await;
+    assert_eq!(host.exit(4).await, Exit::Code(0));
+
+    for _ in 0..3 {
+        let event = tokio::time::timeout(TIMEOUT, host.drivers.next_engine_warning()).await.unwrap();
+        let NodeEvent::JournalSetAside { archive, .. } = event else { panic!("{event:?}") };
+        assert!(fs::read_to_string(archive).unwrap().contains("rows"));
+    }
+}
+
+#[tokio::test]
+async fn journal_of_an_earlier_version_is_saved_while_its_file_is_away() {
+    let Some(image) = image("journal_of_an_earlier_version_is_saved_while_its_file_is_away", &[]) else { return };
+    let mut host = Host::new().await;
+    let database = make_database(&host);
+    host.run(spec(&host, 1, &image.name, &format!("{WRITE}; echo ready; sleep 1000"))).await;
+    host.wait_for_log("ready").await;
+
+    let records = host.dir.path().join("journals");
+    host = host.restart(async || fs::remove_dir_all(&records).unwrap()).await;
+    host.adopted().await;
+    until_true("the file to be recorded", TIMEOUT, async || records.exists()).await;
+
+    let away = database.with_extension("away");
+    fs::rename(&database, &away).unwrap();
+    remove_containers(&host).await;
+    host.exit(1).await;
+    assert!(!database.exists(), "the engine has made a folder in its place");
+
+    fs::rename(&away, &database).unwrap();
+    run(&mut host, 2, &image.name, HAS_JOURNAL).await;
+}
