@@ -293,6 +293,7 @@ fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
     (0..3).for_each(|host| site.set_link(host, false));
     inside(home, "shop/db", "echo three >>/data/rows");
     until_shown(home, &["ps"], "paused: its host lacks the lease");
+    until_shown(home, &["volume", "ls"], "its containers are frozen");
     home.stop("agent", Signal::SIGKILL);
     home.start_agent();
     // The switch stays off for a minute.

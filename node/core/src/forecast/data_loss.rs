@@ -44,7 +44,8 @@ pub struct DataChange {
     pub home: String,
     /// The name of their standby, or of the target of a move; empty if there is none.
     pub other: String,
-    /// For `lose`, why the standby is of no use. For `promote`, why it could not run the services. Otherwise empty.
+    /// For `lose`, why the standby is of no use. For `promote`, why it could not run the services. For `take-over`,
+    /// why it would lose all writes since the last copy, if it would. Otherwise empty.
     pub why: String,
     /// For `take-over` and `promote`, the data that the services also mount and that has no copy.
     pub without: Vec<String>,

@@ -27,6 +27,8 @@ pub(super) const OLDER: &str = "its node runs an older dunlin";
 /// The note on data with failover at a node without a majority.
 pub(super) const OUTVOTED: &str =
     "this node reaches no majority; if the other hosts are up, one of them may be using the data";
+/// The further note on such data at its home.
+const PAUSED: &str = "without a majority its containers are frozen, which can end a read or a write early";
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -151,6 +153,9 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     notes.extend(note);
     if is_outvoted(view, voters, id, group) {
         notes.push(OUTVOTED.to_string());
+        if group.home == view.me() {
+            notes.push(PAUSED.to_string());
+        }
     } else if awaits_takeover(view, id, group) {
         notes.push(format!("its home is down; {standby} takes over, or `dunlin events` there says why not"));
     } else if !view.is_up(group.home)
