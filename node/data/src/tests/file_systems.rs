@@ -119,6 +119,18 @@ fn change_by_fallocate_on_ext4_stops_the_tail() {
 }
 
 #[test]
+fn program_that_watches_its_folder_sees_no_probe_file() {
+    with_file_system("program_that_watches_its_folder_sees_no_probe_file", "ext4", |hosts| {
+        let events = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
+        inotify::add_watch(&events, hosts.path("original"), inotify::WatchFlags::MODIFY).unwrap();
+        let mut sender = hosts.connect();
+        sender.wants_tail = true;
+        make_cut(&mut sender);
+        assert_eq!(rustix::io::ioctl_fionread(&events), Ok(0));
+    });
+}
+
+#[test]
 fn data_on_btrfs_has_no_tail() {
     with_file_system("data_on_btrfs_has_no_tail", "btrfs", |hosts| {
         let mut sender = hosts.connect();

@@ -72,9 +72,18 @@ fn allocate(file: &File, mode: FallocateFlags) -> io::Result<()> {
     }
 }
 
+/// Creates a file beside a folder, or else in it: inotify tells the programs that watch a folder even of a file
+/// without a name.
 pub(super) fn create_file(folder: &Entry) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(folder.alias(), flags, Mode::RUSR | Mode::WUSR)?.into())
+    let create_in = |folder: &Entry| rustix::fs::open(folder.alias(), flags, Mode::RUSR | Mode::WUSR).map(File::from);
+    if let Ok(above) = Entry::open_root(&folder.alias().join(".."))
+        && above.identity().0 == folder.identity().0
+        && let Ok(file) = create_in(&above)
+    {
+        return Ok(file);
+    }
+    Ok(create_in(folder)?)
 }
 
 /// The probe file of one file system. While it is open, no other file system can get the same device number.
