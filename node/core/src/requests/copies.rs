@@ -220,7 +220,8 @@ pub(crate) fn restore(
 }
 
 /// The data whose last writes the removal of a node would lose. A removed node reaches no standby any more, but its
-/// containers write until they have stopped.
+/// containers write until they have stopped. The data of stopped services counts too, because a current copy can be
+/// a minute behind.
 #[must_use]
 pub fn list_endangered_by_removal(view: &View, node: NodeId) -> Vec<String> {
     if !view.is_up(node) {
@@ -228,6 +229,18 @@ pub fn list_endangered_by_removal(view: &View, node: NodeId) -> Vec<String> {
     }
     let groups = view.groups_on(node).filter(|(_, group)| moves_with_drain(view, group));
     groups.flat_map(|(_, group)| group.members.keys().map(ToString::to_string)).collect()
+}
+
+/// The warning for the removal of a home that is down. Containers outlive their agent, but only the agent copies.
+pub(crate) fn warn_of_uncopied_writes(view: &View, node: NodeId) -> Option<String> {
+    if view.is_up(node) || !view.groups_on(node).any(|(_, group)| moves_with_drain(view, group)) {
+        return None;
+    }
+    let name = node_name(view, node);
+    Some(format!(
+        "if only the agent of {name} is stopped, its containers may still be writing, and the standby lacks those \
+         writes; check `docker ps` there"
+    ))
 }
 
 /// Refuses a deploy that would start a service with data that a move has left behind.

@@ -32,7 +32,7 @@ impl Engine {
         for container in running {
             looks.push(timeout(PATH_TIMEOUT, self.find_renamed_of(docker, container, paths.clone())));
         }
-        join_all(looks).await.into_iter().filter_map(|found| found.ok()?).collect()
+        join_all(looks).await.into_iter().filter_map(|found| found.ok()?).flatten().collect()
     }
 
     async fn find_renamed_of(
@@ -40,7 +40,7 @@ impl Engine {
         docker: &Docker,
         container: &ContainerSummary,
         paths: BTreeSet<String>,
-    ) -> Option<RenamedMount> {
+    ) -> Option<Vec<RenamedMount>> {
         let mut mounts = list_written_paths(container.mounts.as_deref()?);
         mounts.retain(|(source, _)| !self.dirs.is_of_one_run(source.as_ref()));
         if mounts.is_empty() || paths.is_empty() {
@@ -48,17 +48,30 @@ impl Engine {
         }
 
         let pid = self.inspect(docker, container.id.as_deref()?).await.ok()?.state?.pid?;
-        let found = on_thread(move || {
-            mounts.into_iter().find_map(|(source, target)| {
-                let mounted = stat_inside(pid, &target).ok()?;
-                let path = paths.iter().find(|path| is_renamed_to(&mounted, source.as_ref(), path.as_ref()))?;
-                Some((path.clone(), source))
-            })
-        });
-        let (path, source) = found.await.ok()??;
+        let found = on_thread(move || match_mounts(&mounts, &paths, |target| stat_inside(pid, target))).await.ok()?;
         let stack = label(container, "dunlin.replica").and_then(|replica| Some(replica.split_once('/')?.0.to_owned()));
-        Some(RenamedMount { path, source, container: container_name(container), stack })
+        let mut renamed = Vec::new();
+        for (path, source) in found {
+            renamed.push(RenamedMount { path, source, container: container_name(container), stack: stack.clone() });
+        }
+        Some(renamed)
     }
+}
+
+/// Pairs each path with the old source of each renamed mount that overlaps it. One match is not enough, because the
+/// deploy ignores the paths that it ships as copies.
+fn match_mounts(
+    mounts: &[(String, String)],
+    paths: &BTreeSet<String>,
+    stat_target: impl Fn(&str) -> io::Result<Metadata>,
+) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for (source, target) in mounts {
+        let Ok(metadata) = stat_target(target) else { continue };
+        let renamed = paths.iter().filter(|path| is_renamed_to(&metadata, source.as_ref(), path.as_ref()));
+        found.extend(renamed.map(|path| (path.clone(), source.clone())));
+    }
+    found
 }
 
 /// Describes the file or folder that a process sees at a path.
@@ -97,5 +110,18 @@ mod tests {
         for path in ["shop/data", "store/logs"] {
             assert!(!is_renamed_to(&mounted, &source, &root.path().join(path)), "{path}");
         }
+    }
+
+    #[test]
+    fn container_with_two_renamed_mounts_reports_both() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |path: &str| root.path().join(path).display().to_string();
+        fs::create_dir_all(at("store/data")).unwrap();
+        fs::write(at("store/config"), "").unwrap();
+
+        let mounts = [(at("shop/config"), at("store/config")), (at("shop/data"), at("store/data"))];
+        let paths = BTreeSet::from([at("store/config"), at("store/data")]);
+        let found = match_mounts(&mounts, &paths, |target| fs::metadata(target));
+        assert_eq!(found, [(at("store/config"), at("shop/config")), (at("store/data"), at("shop/data"))]);
     }
 }

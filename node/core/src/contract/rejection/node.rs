@@ -77,9 +77,9 @@ rejections! {
         /// The node is up, and has data that must move before its removal.
         "node-has-data" (BadRequest) {
             HasLiveData { name: String, data: String } =>
-                error("{name} is up and has {data}, whose standby would miss the last writes")
-                remedy("move the data with `dunlin node drain {name} --wait`, or leave it behind with \
-                    `dunlin volume protect off NAME`"),
+                error("{name} is up and has {data}, whose standby may miss the last writes")
+                remedy("move the data with `dunlin node drain {name} --wait`, or stop its services, \
+                    wait two minutes for the copy, and shut {name} down before you remove it"),
         }
         /// The joining node was removed permanently.
         "revoked" (Denied) {

@@ -359,8 +359,8 @@ impl fmt::Display for Note {
             ),
             Self::JournalStaysBehind { path, target } => write!(
                 f,
-                "SQLite's journal of {path} gets no copy, so a takeover, a move or a restore can lose rows or corrupt \
-                 it; {}",
+                "SQLite's journal of {path} gets no copy, so a takeover, a move (with failover, also a reboot) or a \
+                 restore can lose rows or corrupt it; {}",
                 describe_remedy(target)
             ),
             Self::FolderForFile { path } => {

@@ -160,7 +160,7 @@ impl Decided {
     }
 
     fn creates(&self, service: &str) -> bool {
-        mounts::binds(self.spec(service)).all(|(_, host, _)| host.create)
+        binds(self.spec(service)).all(|(_, host, _)| host.create)
     }
 
     fn found(&self) -> Vec<(&str, NodeId)> {

@@ -16,6 +16,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 use crate::contract::{AgentRejection, NodeRejection, Output, Outputs, Reply, RequestId, TrustEvent};
 use crate::engine::Node;
 use crate::requests::ack::{AckPolicy, Acks, WriteWait};
+use crate::requests::copies::warn_of_uncopied_writes;
 use crate::requests::volumes;
 use crate::view::KnownNode;
 
@@ -94,6 +95,7 @@ impl Node {
         };
         let lost = volumes::warn_of_loss(&self.view, node).into_iter().chain(self.majority_loss_warning(node));
         let lost = lost.chain(volumes::warn_of_set_aside(&self.view, node));
+        let lost = lost.chain(warn_of_uncopied_writes(&self.view, node));
         let warnings = self.absent(keep.ack, Some(node)).into_iter().chain(lost).collect();
         let write = WriteWait { hlc, seq, wanted, warnings, revisions: BTreeMap::new() };
         self.acks.write(id, Acks::deadline(now, keep.timeout), write);

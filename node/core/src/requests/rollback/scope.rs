@@ -48,8 +48,13 @@ pub(super) fn list_own_paths(view: &View, stack: &StackName, id: UpdateId, root:
 
 /// True if a stack could write to a root, or has created it for a service that is gone.
 pub(super) fn is_own(view: &View, stack: &StackName, id: UpdateId, root: &VolumeName) -> bool {
+    // The mounts of a removed service are unknown, so it may have written to a root that the others only read.
+    let present = list_services(view, stack);
+    let mut undone = view.updates_of(stack).filter(|(other, _)| *other >= id);
+    let has_lost_service = undone.any(|(_, update)| update.before.keys().any(|name| !present.contains_key(name)));
+
     let is_left_over = view.volumes().get(root).is_some_and(|home| home.stack.as_ref() == Some(stack))
-        && !view.data_of_stack(stack).iter().any(|name| are_nested(name, root))
+        && (has_lost_service || !view.data_of_stack(stack).iter().any(|name| are_nested(name, root)))
         && list_other_writers(view, stack, root).is_empty();
     is_left_over || !list_own_paths(view, stack, id, root).is_empty()
 }

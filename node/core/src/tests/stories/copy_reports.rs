@@ -19,7 +19,7 @@ use crate::data::failover::conditions::{Unarmed, find_standby, is_outvoted};
 use crate::data::moves::handover::hand_over;
 use crate::query::ask::{Change, DataChange, Supposed, suppose};
 use crate::query::feed::{Feed, Topic};
-use crate::requests::copies::{SurveyedCopy, choose_copy, protect};
+use crate::requests::copies::{SurveyedCopy, choose_copy, protect, warn_of_uncopied_writes};
 use crate::view::View;
 
 pub(super) const GROUP: GroupId = GroupId(1);
@@ -471,4 +471,19 @@ fn drain_orders_the_move_of_data_with_a_standby() {
     let drain = Request::Order { node: id(home), edit, ack: Ack::Default, timeout: Duration::from_secs(5) };
     written(&backups::send(&mut cluster, 0, drain));
     assert_eq!(view_of(&cluster).moves().values().map(|order| order.to).collect::<Vec<_>>(), [standby]);
+}
+
+#[test]
+fn removal_of_a_home_warns_of_uncopied_writes_only_while_it_is_down() {
+    let mut cluster = running(3, mounting(&["data"], &[]));
+    let (_, home) = cluster.placed("db")[0];
+    let (before, ..) = with_standby_in(&cluster);
+    assert_eq!(warn_of_uncopied_writes(&before, id(home)), None);
+
+    let other = (home + 1) % 3;
+    cluster.kill(home);
+    cluster.until("the home is down", 120, |f| !f.hosts[other].node.as_ref().expect("it runs").view().is_up(id(home)));
+    let mut view = cluster.hosts[other].node.as_ref().expect("it runs").view().clone();
+    view.copies = before.copies;
+    assert!(warn_of_uncopied_writes(&view, id(home)).expect("a warning").contains("may still be writing"));
 }

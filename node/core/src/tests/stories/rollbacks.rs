@@ -1,8 +1,9 @@
 //! Rollbacks of whole stacks. No shell carries out their restores.
 
 use dunlin_gossip::model::{
-    ContainerOption, CopyState, DataRollback, DriverKind, GroupId, Mark, MoveState, Point, PointId, PointKind,
-    PointState, Protection, ProtectionLevel, RollbackState, Service, StackName, StackUpdate, UpdateId, Workload,
+    ContainerOption, CopyState, DataRollback, DriverKind, FormerService, GroupId, Mark, MoveState, Point, PointId,
+    PointKind, PointState, Protection, ProtectionLevel, RollbackState, Service, StackName, StackUpdate, UpdateId,
+    Workload,
 };
 use dunlin_gossip::time::Instant;
 
@@ -385,4 +386,26 @@ fn rollback_takes_the_data_that_its_stack_no_longer_mounts() {
         deploy_with_folders(&mut cluster, "shop", version, &["/shop"]);
     }
     assert_eq!(choose_roots(&cluster, &["/db", "/shop"]).expect("roots"), ["/db", "/shop"]);
+}
+
+#[test]
+fn rollback_takes_data_that_its_stack_only_reads_if_a_service_is_gone() {
+    let mut cluster = deploy_versions(&[]);
+    deploy_with_folders(&mut cluster, "shop", 1, &["/files", "/shop"]);
+    for version in [2, 3] {
+        deploy_with_folders(&mut cluster, "shop", version, &["/files:ro", "/shop"]);
+    }
+    assert_eq!(choose_roots(&cluster, &["/files", "/shop"]).expect("roots"), ["/shop"]);
+
+    let (id, update) = last_update(&cluster);
+    let mut with_worker = StackUpdate { points: Some([(GROUP, PointState::Kept)].into()), ..update.clone() };
+    let former = FormerService { version: 1, is_stopped: false };
+    with_worker.before.insert(key("worker").service, former);
+    let mut view = view_of(&cluster, 0).clone();
+    view.copies.updates.insert((stack(), id), with_worker.into());
+
+    let volumes = [volume("/files"), volume("/shop")].into();
+    let point = Point { volumes, precedes_update: Some(id), ..Point::new(cluster.wall(), PointKind::Last) };
+    let chosen = choose_points(&view, &stack(), id, vec![(source(GROUP), point)]).expect("a point");
+    assert!(chosen.contains_key(&volume("/files")));
 }

@@ -135,6 +135,9 @@ impl Engine {
                 if let Some(displaced) = saved.await? {
                     self.report_set_aside(file, &displaced);
                 }
+                if let Some(missed) = self.on_records(file, MountedFile::find_missed_archive).await? {
+                    self.report_set_aside(file, &missed);
+                }
             }
         }
         self.on_records(file, MountedFile::forget).await?;
@@ -182,6 +185,9 @@ impl Engine {
         if let Archive::Matching(path) = found {
             tracing::info!(?path, file.source, "deletes a saved journal; the next container has it");
             self.on_records(file, MountedFile::remove_archive).await?;
+        } else if let Some(path) = self.on_records(file, MountedFile::find_foreign_archive).await? {
+            // The search follows the record, so that `save_journal` reports each archive that comes too late for it.
+            self.report_set_aside(file, &path);
         }
         Ok(())
     }

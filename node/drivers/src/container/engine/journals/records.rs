@@ -15,6 +15,7 @@ use std::time::SystemTime;
 
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::data::deploy::copy_name;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::files::make_private;
@@ -71,7 +72,7 @@ pub(super) enum Archive {
     Absent,
     /// The file is unchanged since this archive was saved.
     Matching(PathBuf),
-    /// This archive is not used: the file has changed, or had another replica or target.
+    /// This archive is not used: the file has changed.
     SetAside(PathBuf),
 }
 
@@ -102,6 +103,12 @@ fn list_names(folder: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
     }
+}
+
+/// Reads a record. The error names the file and the remedy, because only an operator may give up a journal.
+fn read_record<T: DeserializeOwned>(folder: &Path, name: &str, remedy: &str) -> io::Result<Option<T>> {
+    record::read(folder, name)
+        .map_err(|error| io::Error::other(format!("cannot read {}/{name}: {error}; {remedy}", folder.display())))
 }
 
 fn write_durably(path: &Path, value: &impl Serialize) -> io::Result<()> {
@@ -136,10 +143,9 @@ impl MountedFile {
         for name in list_names(folder)? {
             let Some(stem) = name.strip_suffix(".mounted") else { continue };
             if stem.starts_with(&name_prefix(of)) || stem.ends_with(&format!(".{of:.12}")) {
-                match record::read::<Self>(folder, &name) {
-                    Ok(file) => files.extend(file),
-                    Err(error) => return Err(io::Error::other(format!("{}/{name}: {error}", folder.display()))),
-                }
+                let container = stem.rsplit_once('.').map_or(stem, |(_, id)| id);
+                let remedy = format!("save any journal in {container} with `docker cp`, then move this file away");
+                files.extend(read_record::<Self>(folder, &name, &remedy)?);
             }
         }
         Ok(files)
@@ -217,11 +223,12 @@ impl MountedFile {
     pub(super) fn check_archive(&self, folder: &Path) -> io::Result<Archive> {
         let archive = folder.join(self.name("tar"));
         if !archive.try_exists()? {
-            return self.find_foreign_archive(folder);
+            return Ok(Archive::Absent);
         }
 
         let file = fs::metadata(&self.source)?;
-        let saved: Option<FileState> = record::read(folder, &self.name("saved"))?;
+        let remedy = "move this file away to start without the journal, which is then set aside";
+        let saved: Option<FileState> = read_record(folder, &self.name("saved"), remedy)?;
         if saved.is_some_and(|saved| saved.matches(&file)) {
             return Ok(Archive::Matching(archive));
         }
@@ -229,17 +236,34 @@ impl MountedFile {
     }
 
     /// Finds a journal that the file has had under another replica or target. That replica may still need it.
-    fn find_foreign_archive(&self, folder: &Path) -> io::Result<Archive> {
+    pub(super) fn find_foreign_archive(&self, folder: &Path) -> io::Result<Option<PathBuf>> {
         let file = fs::metadata(&self.source)?;
         for name in list_names(folder)?.iter().filter(|name| name.ends_with(".saved")) {
             let archive = folder.join(name).with_extension("tar");
             if matches!(record::read::<FileState>(folder, name), Ok(Some(saved)) if saved.matches(&file))
                 && archive.exists()
             {
-                return Ok(Archive::SetAside(archive));
+                return Ok(Some(archive));
             }
         }
-        Ok(Archive::Absent)
+        Ok(None)
+    }
+
+    /// Finds this mount's archive, if another replica has the file without it already, as after a service's rename.
+    pub(super) fn find_missed_archive(&self, folder: &Path) -> io::Result<Option<PathBuf>> {
+        let archive = folder.join(self.name("tar"));
+        if !archive.try_exists()? {
+            return Ok(None);
+        }
+
+        for name in list_names(folder)?.iter().filter(|name| name.ends_with(".mounted")) {
+            // A damaged record fails only its own replica, which reports it.
+            let Ok(Some(other)) = record::read::<Self>(folder, name) else { continue };
+            if other.id == self.id && other.owner != self.owner {
+                return Ok(Some(archive));
+            }
+        }
+        Ok(None)
     }
 
     fn set_aside(&self, folder: &Path) -> io::Result<PathBuf> {
@@ -276,5 +300,46 @@ mod tests {
         let state = FileState { id: FileId::of(&file), version: None, seen_at: file.mtime(), exit: String::new() };
         assert!(state.matches(&file));
         assert!(!FileState { seen_at: file.mtime() - 1, ..state }.matches(&file));
+    }
+
+    /// Records a mount of the folder's `app.db`.
+    fn mount(folder: &Path, owner: &str) -> MountedFile {
+        let source = folder.join("app.db");
+        fs::write(&source, b"SQLite format 3\0").unwrap();
+        let file = MountedFile::find(owner, "0f", source.display().to_string(), "/app.db".to_owned()).unwrap();
+        file.record(folder).unwrap();
+        file
+    }
+
+    #[test]
+    fn archive_is_missed_once_another_service_has_its_file() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path();
+        let web = mount(folder, "shop/web.1");
+        let archive = folder.join(web.name("tar"));
+        fs::write(&archive, "rows").unwrap();
+        assert_eq!(web.find_missed_archive(folder).unwrap(), None);
+
+        mount(folder, "shop/app.1");
+        assert_eq!(web.find_missed_archive(folder).unwrap(), Some(archive));
+    }
+
+    #[test]
+    fn damaged_record_stays_and_its_error_names_file_and_remedy() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path();
+        let web = mount(folder, "shop/web.1");
+        for name in [web.name("tar"), web.name("saved"), web.record_name()] {
+            fs::write(folder.join(name), "damaged").unwrap();
+        }
+
+        for (name, error) in [
+            (web.name("saved"), web.check_archive(folder).unwrap_err()),
+            (web.record_name(), MountedFile::list(folder, &web.owner).unwrap_err()),
+        ] {
+            assert!(error.to_string().contains(&name), "{error}");
+            assert!(error.to_string().contains("move this file away"), "{error}");
+            assert_eq!(fs::read_to_string(folder.join(name)).unwrap(), "damaged");
+        }
     }
 }
