@@ -41,6 +41,8 @@ struct Difference {
     only_dunlin: Vec<String>,
     /// All that `dunlin deploy` has printed, for a difference that is allowed only after a warning.
     deploy_output: String,
+    /// True if the home cannot throttle containers, and `volume ls` says that it has frozen them for that reason.
+    has_announced_freeze: bool,
 }
 
 impl fmt::Display for Difference {
@@ -54,6 +56,7 @@ impl fmt::Display for Difference {
 fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Difference> {
     let under_compose = compose.reports.take_observations();
     let under_dunlin = dunlin.reports.take_observations();
+    let has_announced_freeze = dunlin.has_announced_freeze();
 
     let nothing = BTreeSet::new();
     let mut differences = Vec::new();
@@ -70,6 +73,7 @@ fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Differen
                 only_compose: expected.difference(seen).cloned().collect(),
                 only_dunlin: seen.difference(expected).cloned().collect(),
                 deploy_output: dunlin.deploy_output.clone(),
+                has_announced_freeze,
             });
         }
     }
@@ -107,7 +111,6 @@ fn compare_with_compose(project: Project, runner: Runner, init: Init, events: &[
 }
 
 #[test]
-#[ignore = "fails while a crash loses the journal of SQLite as one file, or the probe file lies in the data"]
 fn small_project_with_a_standby_fares_as_under_compose() {
     if SHORT.can_run("small_project_with_a_standby_fares_as_under_compose") {
         let events = [

@@ -50,6 +50,15 @@ const ALLOWED: &[Allowed] = &[
         covers: |difference| difference.aspect == "other CPU quota" && difference.only_dunlin == ["for a moment"],
     },
     Allowed {
+        manual: "A few copies need a freeze",
+        reason: "a writer that never pauses would get no copy on a host without CPU limits",
+        covers: |difference| {
+            difference.aspect == "interrupted call"
+                && difference.event == Event::Load
+                && difference.has_announced_freeze
+        },
+    },
+    Allowed {
         manual: "A copy marks its volume or folder",
         reason: "only a mark on the data itself shows that it has returned from a snapshot",
         covers: |difference| {
@@ -84,6 +93,7 @@ const NOT_EXERCISED: &[&str] = &[
     "An edit to a mounted file arrives with the next deploy.",
     "Each deploy [follows the tags](update-images.md)",
     "A service with data waits while its home is down",
+    "With failover, a shutdown gives a container 40 s to stop",
     "An `external` network that exists in Docker is not joined.",
     "`docker compose VERB` becomes [`dunlin compose VERB`](compose-commands.md).",
 ];

@@ -113,6 +113,13 @@ impl Side {
         });
     }
 
+    /// Hosts with systemd lack the CPU controller if the test machine has bound that to cgroup v1.
+    pub(super) fn has_announced_freeze(&self) -> bool {
+        let home = self.home();
+        home.sh("docker info --format '{{.CPUCfsQuota}}'") == "false"
+            && home.sh("dunlin volume ls 2>&1").contains("their writes did not pause")
+    }
+
     /// The age of the oldest copy. It is an error if some data lacks its protection.
     pub(super) fn measure_lag(&self) -> Result<Duration, String> {
         let rows = self.home().json(&["volume", "ls"])?;
