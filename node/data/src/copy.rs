@@ -40,6 +40,7 @@ use reservations::Reservation;
 use crate::error::{AtPath as _, CopyError};
 use crate::history::PointKind;
 use crate::staging::{self, DATA, Staging};
+use crate::stream_end::Receipt;
 use crate::wire::{Channel, Command, Reply};
 
 const STATE: &str = "state.json";
@@ -109,6 +110,7 @@ pub struct GroupCopy {
     home_boot: Mutex<Option<String>>,
     tail_obstacle: Mutex<Option<String>>,
     freeze_cause: Mutex<Option<String>>,
+    receipt: Mutex<Option<Receipt>>,
     /// The number of threads that wait in [`Self::take_files`].
     waiting: AtomicUsize,
     /// Each [`PinnedPoint`] holds a clone.
@@ -159,6 +161,7 @@ impl GroupCopy {
             shortage: Mutex::default(),
             home_boot: Mutex::default(),
             tail_obstacle: Mutex::default(),
+            receipt: Mutex::default(),
             freeze_cause: Mutex::default(),
             waiting: AtomicUsize::new(0),
             pins: Arc::default(),
@@ -252,6 +255,12 @@ impl GroupCopy {
             self.save_before_deletion()?;
         }
         result.and(told)
+    }
+
+    /// The last state that a stream has brought since this was opened. It outlasts a promotion.
+    #[must_use]
+    pub fn receipt(&self) -> Option<Receipt> {
+        *lock(&self.receipt)
     }
 
     /// Waits for the stream to end, and makes the last cut ready to be installed.

@@ -21,6 +21,7 @@ mod packing;
 mod root;
 mod send;
 mod staging;
+mod stream_end;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -41,6 +42,7 @@ pub use send::{CutOutcome, FREEZE_LIMIT, Hold, Original, PATIENCE, Progress, Pro
 pub use staging::{
     CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,
 };
+pub use stream_end::Receipt;
 pub use wire::Channel;
 
 /// Lowers the priority of this thread for good, and of the threads that it starts.

@@ -9,14 +9,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ChangedFiles, CutId, MovedData, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, CutId, MovedData, Overrun, VolumeName};
 use dunlin_gossip::wire::codec;
 use serde::{Deserialize, Serialize};
 
@@ -24,15 +24,14 @@ use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks};
 use crate::error::{AtPath as _, CopyError};
 use crate::old_copy::{NOTE, find_last_change};
+use crate::stream_end::{Receipt, has_flag_of_earlier_boot, remove_flag};
 use crate::tree::{Entry, changed_at, remove_below, walk};
-use crate::wire::{Command, Kind, Shape, WirePath};
+use crate::wire::{Shape, WirePath};
 
 /// The longest record. A header has up to 64 paths.
 const MAX_RECORD: u32 = 1 << 20;
 /// A log is written anew once it has this many records more than twice those of its first cut.
 const SLACK: u64 = 10_000;
-/// The most [`Extent::line_ends`] (a guess).
-const MAX_LINES: usize = 16;
 
 /// The place and the subject of a manifest.
 #[derive(Clone, Debug)]
@@ -43,6 +42,17 @@ pub struct Manifest {
     pub receiver: NodeId,
     /// The roots, in the order of the originals.
     pub roots: MovedData,
+}
+
+impl Manifest {
+    /// Deletes the files of a manifest.
+    ///
+    /// # Errors
+    /// It cannot be deleted.
+    pub fn delete(path: &Path) -> io::Result<()> {
+        remove_flag(path);
+        fs::remove_file(path)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,28 +70,6 @@ enum Record {
     },
     /// The entries so far make the cut with this number.
     Cut(u64),
-    /// Belongs to the entry before it. Version 0.4.0 takes it for the end of the log.
-    Extent(Extent),
-}
-
-/// The size of a file, and the time of the write that gave it this size.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Extent {
-    size: u64,
-    modified: (i64, i64),
-    /// If the file ends with a line: the hashes of its last block up to each of its last lines, the whole block last.
-    line_ends: Vec<[u8; 12]>,
-}
-
-fn hash_line_ends(block: &[u8]) -> Vec<[u8; 12]> {
-    let mut ends: Vec<usize> = (1..=block.len()).rev().filter(|end| block[end - 1] == b'\n').take(MAX_LINES).collect();
-    let mut hasher = blake3::Hasher::new();
-    let mut hashes = Vec::new();
-    while let Some(end) = ends.pop() {
-        let hash = hasher.update(&block[hasher.count() as usize..end]).finalize();
-        hashes.push(std::array::from_fn(|at| hash.as_bytes()[at]));
-    }
-    hashes
 }
 
 /// The digest of an entry. That of a folder omits its attributes, because each temporary file changes its time.
@@ -97,10 +85,6 @@ pub(crate) struct ManifestLog {
     records: u64,
     first_records: u64,
     is_synced: bool,
-    /// The file that is being sent.
-    open: Option<(PathBuf, Extent)>,
-    /// The files that were sent since the last cut, by root and path.
-    extents: BTreeMap<(usize, PathBuf), Extent>,
 }
 
 impl ManifestLog {
@@ -118,8 +102,7 @@ impl ManifestLog {
         DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
         let partial = path.with_file_name("partial");
         let file = BufWriter::new(File::create(&partial)?);
-        let mut log =
-            Self { file, records: 0, first_records: 0, is_synced: false, open: None, extents: BTreeMap::new() };
+        let mut log = Self { file, records: 0, first_records: 0, is_synced: false };
         if let Err(error) = log.append(&Record::Header { receiver, roots, block_size }).and_then(|()| fill(&mut log)) {
             return fs::remove_file(partial).and(Err(error));
         }
@@ -133,40 +116,12 @@ impl ManifestLog {
         self.records > 2 * self.first_records + SLACK
     }
 
-    /// Notes the sizes and times of the files in the coming cut.
-    pub(crate) fn on_sent(&mut self, root: usize, command: &Command, payload: &[u8]) {
-        match command {
-            Command::Open(path, Kind::File { size }) => {
-                self.open = Some((path.clone().into(), Extent { size: *size, ..Extent::default() }))
-            }
-            Command::Write { offset, length } if payload.ends_with(b"\n") => {
-                if let Some((_, extent)) = &mut self.open
-                    && offset + u64::from(*length) == extent.size
-                {
-                    extent.line_ends = hash_line_ends(payload);
-                }
-            }
-            Command::Close(Attributes { modified, .. }) => {
-                if let Some((path, extent)) = self.open.take() {
-                    self.extents.insert((root, path), Extent { modified: *modified, ..extent });
-                }
-            }
-            Command::Rename { .. } => self.extents.clear(),
-            _ => {}
-        }
-    }
-
     pub(crate) fn add_entry(&mut self, root: usize, path: &Path, digest: Option<u64>) -> io::Result<()> {
-        self.append(&Record::Entry { root: root as u32, path: path.into(), digest })?;
-        match self.extents.get(&(root, path.to_owned())) {
-            Some(extent) if digest.is_some() => self.append(&Record::Extent(extent.clone())),
-            _ => Ok(()),
-        }
+        self.append(&Record::Entry { root: root as u32, path: path.into(), digest })
     }
 
     pub(crate) fn end_cut(&mut self, number: u64) -> io::Result<()> {
         self.append(&Record::Cut(number))?;
-        self.extents.clear();
         self.is_synced = false;
         self.file.flush()
     }
@@ -194,7 +149,7 @@ fn read_record(log: &mut impl Read) -> Option<Record> {
     if hash64(&bytes) as u32 == checksum { codec::decode(&bytes).ok() } else { None }
 }
 
-type Digests = BTreeMap<PathBuf, (u64, Option<Extent>)>;
+type Digests = BTreeMap<PathBuf, u64>;
 
 /// The last whole cut of a manifest.
 #[derive(Debug)]
@@ -205,6 +160,8 @@ pub struct LoggedCut {
     pub roots: MovedData,
     block_size: u64,
     logged_at: SystemTime,
+    /// True if this host went down while its writes were reaching the receiver.
+    had_live_tail: bool,
     digests: Vec<Digests>,
 }
 
@@ -222,15 +179,12 @@ impl LoggedCut {
         while let Some(record) = read_record(&mut log) {
             match record {
                 Record::Header { .. } => return None,
-                Record::Entry { root, path, digest } => {
-                    pending.push((root as usize, PathBuf::from(path), digest, None))
-                }
-                Record::Extent(extent) => pending.last_mut()?.3 = Some(extent),
+                Record::Entry { root, path, digest } => pending.push((root as usize, PathBuf::from(path), digest)),
                 Record::Cut(number) => {
-                    for (root, path, digest, extent) in std::mem::take(&mut pending) {
+                    for (root, path, digest) in std::mem::take(&mut pending) {
                         let entries = digests.get_mut(root)?;
                         if let Some(digest) = digest {
-                            entries.insert(path, (digest, extent));
+                            entries.insert(path, digest);
                         } else {
                             remove_below(entries, &path);
                         }
@@ -239,19 +193,32 @@ impl LoggedCut {
                 }
             }
         }
-        Some(Self { id: CutId { node: receiver, number: last? }, roots, block_size, logged_at, digests })
+        let id = CutId { node: receiver, number: last? };
+        Some(Self { id, roots, block_size, logged_at, had_live_tail: has_flag_of_earlier_boot(path), digests })
     }
 
-    /// The time from this cut to the last change in these places. None if a power cut has left no later time.
+    /// Judges for how long these places were written after the last state that the receiver has got.
     ///
     /// # Errors
     /// The data cannot be read.
-    pub fn measure_overrun(&self, places: &[(VolumeName, PathBuf)]) -> Result<Option<Duration>, CopyError> {
-        let mut overrun = None;
+    pub fn measure_overrun(
+        &self,
+        places: &[(VolumeName, PathBuf)],
+        receipt: Option<Receipt>,
+    ) -> Result<Overrun, CopyError> {
+        // The confirmation of one cut may be lost. Any other number is of another stream.
+        let Some(receipt) = receipt.filter(|it| matches!(it.cut.checked_sub(self.id.number), Some(0 | 1))) else {
+            return Ok(Overrun::Unknown);
+        };
+        let mut longest = None;
         for (_, place) in places {
-            overrun = overrun.max(find_last_change(place)?.duration_since(self.logged_at).ok());
+            longest = longest.max(find_last_change(place)?.duration_since(receipt.until).ok());
         }
-        Ok(overrun)
+        Ok(match longest {
+            Some(time) => Overrun::Seconds(time.as_secs()),
+            None if self.had_live_tail => Overrun::Absent,
+            None => Overrun::Unknown,
+        })
     }
 
     /// Reads all data of these roots, and lists the entries that were changed, added or removed since the cut. A root
@@ -271,14 +238,13 @@ impl LoggedCut {
             };
             let Some((_, place)) = places.iter().find(|(found, _)| found == name) else {
                 let folder = digest_entry(Shape::Folder, 0, &[]);
-                unseen.iter().filter(|(_, (digest, _))| *digest != folder).for_each(|(path, _)| add(path));
+                unseen.iter().filter(|(_, digest)| **digest != folder).for_each(|(path, _)| add(path));
                 continue;
             };
             walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
                 match unseen.remove(path) {
-                    Some((_, extent)) if has_lost_its_end(entry, extent.as_ref(), self.logged_at) => {}
-                    Some((digest, extent))
-                        if has_digest(entry, digest, extent.as_ref(), self.block_size).at(&place.join(path))? => {}
+                    Some(_) if is_unwritten(entry, self.logged_at) => {}
+                    Some(digest) if has_digest(entry, digest, self.block_size).at(&place.join(path))? => {}
                     _ => add(path),
                 }
                 Ok(())
@@ -289,39 +255,17 @@ impl LoggedCut {
     }
 }
 
-/// True for a file whose end was copied, but never reached the disk before a power cut. A truncation would have changed
-/// its time, and a sync of a later write would have stored its end too.
-fn has_lost_its_end(entry: &Entry, copied: Option<&Extent>, logged_at: SystemTime) -> bool {
-    let file = &entry.metadata;
-    let is_shorter = copied.is_some_and(|it| file.len() < it.size && (file.mtime(), file.mtime_nsec()) == it.modified);
-    file.is_file() && (file.len() == 0 || is_shorter) && changed_at(entry) < logged_at
+/// True for a file whose content never reached the disk before a power cut. A truncation would have changed its time.
+fn is_unwritten(entry: &Entry, logged_at: SystemTime) -> bool {
+    entry.metadata.is_file() && entry.metadata.len() == 0 && changed_at(entry) < logged_at
 }
 
-fn has_digest(entry: &Entry, digest: u64, copied: Option<&Extent>, block_size: u64) -> io::Result<bool> {
+fn has_digest(entry: &Entry, digest: u64, block_size: u64) -> io::Result<bool> {
     // A cut has the content of a file under only one of its names.
     if digest == digest_entry(Shape::Other, 0, &[]) {
         return Ok(entry.has_other_names());
     }
     let shape = Shape::of(&entry.metadata);
-    let mut blocks =
-        if shape == Shape::File { Blocks::open(entry, block_size)?.hash(&(0..u32::MAX))? } else { Vec::new() };
-    // Within a block that a file has already, ext4 stores a new size before the bytes. The last lines are zeros then.
-    if let Some([shorter @ .., whole]) = copied.map(|copied| &copied.line_ends[..])
-        && let Some(last) = blocks.last_mut()
-        && shorter.contains(&last.hash)
-    {
-        last.hash = *whole;
-    }
+    let blocks = if shape == Shape::File { Blocks::open(entry, block_size)?.hash(&(0..u32::MAX))? } else { Vec::new() };
     Ok(digest == digest_entry(shape, Attributes::read(entry)?.digest(entry), &blocks))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn extent_keeps_its_bytes() {
-        let extent = Extent { size: 5, modified: (1, 2), line_ends: vec![[7; 12]] };
-        assert_eq!(codec::encode(&Record::Extent(extent)), [&[3, 5, 2, 4, 1][..], &[7; 12]].concat());
-    }
 }

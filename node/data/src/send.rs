@@ -433,6 +433,7 @@ impl Sender {
         }
         let after_reply = moment.saturating_duration_since(self.replied_at);
         let is_checked = matches!(self.check, Check::Ended { .. });
+        self.queue_clock(moment);
         self.channel.send_now(&Command::Commit(Commit { number: self.number, after_reply, bytes, is_checked }))?;
         let Reply::Committed { history_error } = self.read_reply()? else { return Err(CopyError::Protocol) };
         if is_checked {
@@ -443,6 +444,13 @@ impl Sender {
         self.committed_at = moment;
         self.history_error = history_error;
         Ok(())
+    }
+
+    /// Dates the cut or gap that follows.
+    fn queue_clock(&mut self, moment: Instant) {
+        if self.sources.iter().all(|source| source.abilities.takes_notes) {
+            self.channel.queue(&Command::Clock(SystemTime::now() - moment.elapsed()), &[]);
+        }
     }
 
     /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.

@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::wire::codec;
@@ -116,12 +116,14 @@ pub(crate) enum Command {
     TailObstacle(Option<String>),
     /// Gives a folder a name that is free. Needs [`Abilities::takes_renames`].
     Rename { from: WirePath, to: WirePath },
-    /// Says whom the sender has lately frozen, and why. Needs [`Abilities::takes_freeze_causes`].
+    /// Says whom the sender has lately frozen, and why. Needs [`Abilities::takes_notes`].
     FreezeCause(Option<String>),
     /// Names files by their [`digest_known`], which the next `List` need not read if the last cut has this token.
     Known { token: u64, digests: Vec<u64> },
     /// Gives the cuts of this stream a token. Like `Known`, it needs [`Abilities::resumes`].
     Token(u64),
+    /// The next cut or gap has all writes up to this time of the sender's clock. Needs [`Abilities::takes_notes`].
+    Clock(SystemTime),
 }
 
 /// The commands that a receiver takes for a root, beyond those of version 0.3.0.
@@ -131,7 +133,7 @@ pub(crate) enum Command {
 pub(crate) struct Abilities {
     pub(crate) takes_tails: bool,
     pub(crate) takes_renames: bool,
-    pub(crate) takes_freeze_causes: bool,
+    pub(crate) takes_notes: bool,
     pub(crate) resumes: bool,
 }
 
@@ -145,7 +147,7 @@ impl Abilities {
     pub(crate) fn encode(self) -> Reply {
         let index = u32::from(self.takes_tails)
             | u32::from(self.takes_renames) << 1
-            | u32::from(self.takes_freeze_causes) << 2
+            | u32::from(self.takes_notes) << 2
             | u32::from(self.resumes) << 3;
         Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
     }
@@ -155,7 +157,7 @@ impl Abilities {
         Self {
             takes_tails: bits & 1 != 0,
             takes_renames: bits & 2 != 0,
-            takes_freeze_causes: bits & 4 != 0,
+            takes_notes: bits & 4 != 0,
             resumes: bits & 8 != 0,
         }
     }

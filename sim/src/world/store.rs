@@ -7,7 +7,7 @@ use dunlin_core::data::copies::{Ages, Goal, HeldCut, HeldHistory, HeldRoot, Held
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    ChangedFiles, CutId, GroupId, Mark, MoveId, MovedData, Point, PointKind, PointMarks, UpdateId, VolumeName,
+    ChangedFiles, CutId, GroupId, Mark, MoveId, MovedData, Overrun, Point, PointKind, PointMarks, UpdateId, VolumeName,
 };
 use dunlin_gossip::time::Wall;
 
@@ -120,7 +120,12 @@ impl Store {
                 changes.add(&name.0);
             }
         }
-        Some(Comparison { cut: CutId { node: *node, number: cut.number }, roots: cut.roots(), changes, overrun: None })
+        Some(Comparison {
+            cut: CutId { node: *node, number: cut.number },
+            roots: cut.roots(),
+            changes,
+            overrun: Overrun::Unknown,
+        })
     }
 
     /// The data in the places of these volumes.

@@ -103,11 +103,32 @@ fn application_returns_at_its_url_with_its_data_after_a_power_cut_of_its_home() 
     site.boot(0);
     let old_home = &site.hosts[0];
     until_shown(old_home, &["problems"], r#""shop_data/rows"; h1 keeps them"#);
-    until_shown(old_home, &["problems"], "the last confirmed");
+    until_shown(old_home, &["problems"], "it wrote on for");
     assert_eq!(list_containers(old_home), "");
     let id = find_point(old_home, "set-aside")["id"].as_str().unwrap().to_owned();
     run(old_home, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
     assert_eq!(old_home.sh("cat lost/rows"), "one\nunsent");
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn power_cut_whose_unsynced_writes_have_arrived_leaves_a_point_and_no_problem() {
+    if !can_run("power_cut_whose_unsynced_writes_have_arrived_leaves_a_point_and_no_problem") {
+        return;
+    }
+    let mut site = start_shop();
+    let home = &site.hosts[0];
+    arm(home);
+    inside(home, "shop/db", "sync -f /data; echo two >>/data/rows");
+    wait_for_writes(home, "shop_data");
+    site.cut_power(0);
+    wait_for_page(&site, "one\ntwo");
+
+    site.boot(0);
+    let old_home = &site.hosts[0];
+    until_shown(old_home, &["volume", "ls"], "h1 keeps its data from before a takeover");
+    wait_for_problem(old_home, "writes-set-aside", false);
+    until_shown(old_home, &["volume", "history", "--delete-set-aside", "--yes"], "deleted ");
 }
 
 #[test]

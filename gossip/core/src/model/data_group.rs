@@ -168,8 +168,20 @@ pub struct OldData {
     pub is_overruled: bool,
     /// True if `changes` are damaged on the home, and the point has their earlier content.
     pub is_damage: bool,
-    /// The seconds from its last confirmed cut to its last change, by the times of its files.
-    pub overrun_seconds: Option<u64>,
+    /// For how long its node has written on after its stream.
+    pub overrun: Overrun,
+}
+
+/// For how long a former home has written on after the last state that its standby got.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Overrun {
+    /// Nothing tells.
+    #[default]
+    Unknown,
+    /// It went down while its writes were arriving, and no file has a later time.
+    Absent,
+    /// The time of a file is later by this many whole seconds.
+    Seconds(u64),
 }
 
 impl OldData {
@@ -188,7 +200,7 @@ impl OldData {
             changes: ChangedFiles::default(),
             is_overruled: false,
             is_damage: false,
-            overrun_seconds: None,
+            overrun: Overrun::Unknown,
         }
     }
 }

@@ -57,8 +57,8 @@ pub use backup::{BackupStatus, BackupTarget, Retention, StoredPoint, TargetLock}
 pub use container::{ContainerFile, ContainerOption, Content, FileContent, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{
-    ChangedFiles, Concern, CopyState, CutId, DataGroup, Fate, FormerStandbys, GroupId, OldData, OldDataId, Protection,
-    ProtectionLevel,
+    ChangedFiles, Concern, CopyState, CutId, DataGroup, Fate, FormerStandbys, GroupId, OldData, OldDataId, Overrun,
+    Protection, ProtectionLevel,
 };
 pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData};
 pub use dependency::{Dependency, StartCondition};

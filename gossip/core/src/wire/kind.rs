@@ -479,8 +479,8 @@ mod tests {
         let released = [&[1; 16][..], &[3, 1, 1, b'a', 7, 2, 1, 1, b'b', 1, 0]].concat();
         assert_eq!(codec::encode(&old), released);
         assert_eq!(codec::decode(&released).as_ref(), Ok(&old));
-        let explained = OldData { is_damage: true, overrun_seconds: Some(15), ..old.clone() };
-        assert_eq!(hex(&codec::encode(&explained)), hex(&released) + "eeeeef020401010502010f");
+        let explained = OldData { is_damage: true, overrun: crate::model::Overrun::Seconds(15), ..old.clone() };
+        assert_eq!(hex(&codec::encode(&explained)), hex(&released) + "eeeeef020401010502020f");
         let mut compared = OldData { base: Some(crate::model::CutId { node, number: 9 }), is_overruled: true, ..old };
         compared.changes.add("c");
         let extensions = format!("eeeeef03011201{}09020401016301030101", "01".repeat(16));

@@ -5,7 +5,8 @@ use std::io::{IsTerminal as _, stderr, stdin};
 use std::process::ExitCode;
 
 use dunlin_api::{
-    DeletePoints, History, ListHistory, ListProblems, PointRow, RestoreBody, SavePoint, StartRestore, VolumeRow,
+    DeletePoints, History, ListHistory, ListProblems, ListVolumes, PointRow, RestoreBody, SavePoint, StartRestore,
+    VolumeRow,
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::text::listed;
@@ -131,7 +132,11 @@ fn delete_set_aside(client: &Client, args: &VolumeHistory) -> CommandResult {
     problems.retain(|row| row.reason == ProblemReason::WritesSetAside.code());
     let volumes: BTreeSet<String> = match &args.name {
         Some(name) => [parse_name(name).0].into(),
-        None => problems.iter().map(|row| row.subject.clone()).collect(),
+        None => {
+            // The point of a takeover without a sign of lost writes has only a note.
+            let noted = client.get(ListVolumes)?.into_iter().filter(|row| !row.notes.is_empty()).map(|row| row.volume);
+            problems.iter().map(|row| row.subject.clone()).chain(noted).collect()
+        }
     };
     let mut points = BTreeMap::new();
     for volume in &volumes {

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, PointKind, UpdateId, VolumeName, Workload,
+    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, Overrun, PointKind, UpdateId, VolumeName,
+    Workload,
 };
 use dunlin_gossip::time::{Duration, Wall};
 
@@ -211,8 +212,8 @@ pub struct Comparison {
     pub roots: MovedData,
     /// The files that differ.
     pub changes: ChangedFiles,
-    /// The time from that cut to the last change, by the times of the files. None if they do not tell.
-    pub overrun: Option<Duration>,
+    /// For how long its node has written on after its stream.
+    pub overrun: Overrun,
 }
 
 /// The result of an [`OldDataStep`].

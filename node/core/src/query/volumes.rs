@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, Concern, CopyState, DataOwner, Fate, GroupId, Home, Phase, ProtectionLevel, ServiceKey, VolumeName,
+    Allocation, Concern, CopyState, DataOwner, Fate, GroupId, Home, Overrun, Phase, ProtectionLevel, ServiceKey,
+    VolumeName,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -116,7 +117,9 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     for old in view.copies.old_data.values().filter(|old| old.members.contains_key(volume)) {
         let node = home_name(view, old.node);
         notes.extend(old.error.iter().map(|error| format!("{node} cannot put its old data away: {error}")));
-        if old.is_released {
+        if old.is_released && old.overrun == Overrun::Absent {
+            notes.push(format!("{node} keeps its data from before a takeover; see `dunlin volume history {volume}`"));
+        } else if old.is_released {
             notes.push(format!("{node} keeps writes that the data may lack; see `dunlin volume history {volume}`"));
         }
     }

@@ -42,9 +42,9 @@ const DAY: Duration = Duration::from_hours(24);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Amount {
     files: u64,
-    /// The number of those that are only truncated.
-    truncated: u64,
     weight: u64,
+    /// The part of that weight which truncations have taken.
+    truncated: u64,
 }
 
 impl Amount {
@@ -67,7 +67,17 @@ impl Amount {
     /// The loss of a file that shrinks to this size. None if it keeps half of its bytes.
     pub(super) fn of_truncation(file: &Entry, size: u64) -> Option<Self> {
         let lost = count_bytes(file).checked_sub(size).filter(|lost| *lost > size)?;
-        Some(Self { files: 1, truncated: 1, weight: if size == 0 { lost + FILE_WEIGHT } else { lost } })
+        let weight = if size == 0 { lost + FILE_WEIGHT } else { lost };
+        Some(Self { files: 1, weight, truncated: weight })
+    }
+
+    /// True if this loss is of the same kind as a later one, and more than half as large. So a log that is truncated
+    /// all day uses up neither the points of deletions nor those of a truncation of many files.
+    const fn resembles(self, later: Self) -> bool {
+        let is_truncation = 2 * self.truncated > self.weight;
+        is_truncation == (2 * later.truncated > later.weight)
+            && 2 * self.weight > later.weight
+            && (!is_truncation || 2 * self.files > later.files)
     }
 
     /// True if the removal of this much from a root is a mass deletion. The root's copy must still have it.
@@ -294,9 +304,7 @@ impl Deletions {
         for root in roots {
             let Some(removed) = self.run.as_ref().and_then(|run| run.removed.get(&root.name)) else { continue };
             let earlier = self.recent.values().filter_map(|earlier| earlier.get(&root.name));
-            // A log that is truncated all day must not use up the points of deletions.
-            let earlier = earlier.filter(|it| (it.truncated == it.files) == (removed.truncated == removed.files));
-            let similar = earlier.filter(|earlier| 2 * earlier.weight > removed.weight).count();
+            let similar = earlier.filter(|earlier| earlier.resembles(*removed)).count();
             if similar < DAILY_POINTS && removed.is_mass(root)? {
                 return Ok(true);
             }
@@ -377,6 +385,14 @@ impl Deletions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn truncated_log_with_its_lock_file_resembles_only_its_like() {
+        let log = Amount { files: 2, weight: 1 << 20, truncated: (1 << 20) - FILE_WEIGHT };
+        assert!(log.resembles(log));
+        assert!(!log.resembles(Amount { truncated: 0, ..log }));
+        assert!(!log.resembles(Amount { files: MASS_FILES, ..log }));
+    }
 
     #[test]
     fn record_keeps_its_bytes_and_reads_those_of_the_fourth_release() {

@@ -125,7 +125,7 @@ impl GroupCopy {
     pub(super) fn save_due(&self, history: &mut History, due: DuePoint) -> Result<(), CopyError> {
         let DuePoint::BeforeDeletion(before) = due else { return self.save_first_reserved(history) };
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
-        let Reasons { is_precaution, follows_boot, damaged } = lock(&self.deletions).find_reasons();
+        let Reasons { follows_boot, damaged, .. } = lock(&self.deletions).find_reasons();
         let roots = list_protected(&cut);
         // A first cut that finds no room demands the same points again with each stream.
         let mut earlier = history.list_points()?;
@@ -137,9 +137,13 @@ impl GroupCopy {
             let new = Point { damaged_later: Some(files), ..Point::new(before.at, PointKind::SetAside) };
             history.save(new, &self.host, &roots, &|| false)?;
         }
+        // A mass deletion may have joined the precaution during that save.
+        let mut deletions = lock(&self.deletions);
+        let is_precaution = deletions.find_reasons().is_precaution;
         if is_precaution && (!follows_boot || earlier.iter().any(|point| point.precedes_boot)) {
-            return lock(&self.deletions).go_on_without_point();
+            return deletions.go_on_without_point();
         }
+        drop(deletions);
 
         let new = Point {
             precedes_deletion: !is_precaution,
@@ -240,7 +244,7 @@ impl GroupCopy {
             return Ok(());
         }
         *lock(&self.shortage) = None;
-        self.change_history(|history| if Arc::strong_count(&self.pins) > 1 { Ok(()) } else { history.remove(ids) })
+        self.change_history(|history| if self.is_pinned() { Ok(()) } else { history.remove(ids) })
     }
 
     /// Saves a point again, as a set-aside one. That takes no room for data.
@@ -285,7 +289,8 @@ impl GroupCopy {
     /// The last trouble with the history.
     #[must_use]
     pub fn history_error(&self) -> Option<String> {
-        self.describe_skipped().or_else(|| lock(&self.history_error).clone())
+        let error = lock(&self.history_error).clone();
+        self.describe_skipped().into_iter().chain(error).reduce(|skipped, error| format!("{skipped}; {error}"))
     }
 
     /// Sets the trouble with the history, of which the sender learns with each cut.
@@ -356,7 +361,7 @@ impl GroupCopy {
         let result = change(&mut history);
         // The packs of a point that does not fit would take the room of the copy.
         if matches!(result, Err(CopyError::NoRoom(_)))
-            && Arc::strong_count(&self.pins) == 1
+            && !self.is_pinned()
             && let Err(error) = history.remove(&[])
         {
             tracing::warn!(folder = ?self.folder, %error, "cannot free the room of an unfinished point");

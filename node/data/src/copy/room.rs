@@ -36,7 +36,7 @@ impl GroupCopy {
     /// Saves the last cut before a stream replaces it. Only a fork keeps the stream out if it does not fit.
     pub(super) fn save_replaced(&self, kind: PointKind, context: &dyn StreamContext) -> Result<(), CopyError> {
         match self.save_making_room(context, || self.save_cut(kind)) {
-            Err(error @ CopyError::NoRoom(_)) if kind != PointKind::SetAside => {
+            Err(error @ CopyError::NoRoom(_)) if kind != PointKind::SetAside && !self.is_pinned() => {
                 self.record_skipped("its data was replaced or removed", &error)
             }
             saved => saved,
@@ -45,16 +45,35 @@ impl GroupCopy {
 
     /// Saves the point that cuts wait for. They go on without it if it does not fit, or is a precaution that fails.
     pub(super) fn release_cuts(&self, context: &dyn StreamContext) -> Result<(), CopyError> {
-        let reasons = lock(&self.deletions).find_reasons();
-        match self.save_making_room(context, || self.save_before_deletion()) {
-            Ok(()) if reasons.damaged.is_empty() => {}
-            Ok(()) => context.on_damage(),
-            // The history can make room once the backup that reads it has ended.
-            Err(error) if Arc::strong_count(&self.pins) > 1 => return Err(error),
-            Err(error) if reasons.is_precaution || matches!(error, CopyError::NoRoom(_)) => self.skip_point(error)?,
+        let has_damage = !lock(&self.deletions).find_reasons().damaged.is_empty();
+        let saved = self.save_making_room(context, || self.save_before_deletion());
+        // A mass deletion may have joined a precaution during the save.
+        let is_precaution = lock(&self.deletions).find_reasons().is_precaution;
+        match saved {
+            Ok(()) if has_damage => context.on_damage(),
+            Ok(()) => {}
+            Err(error) if self.is_pinned() => return Err(error),
+            Err(error) if is_precaution || matches!(error, CopyError::NoRoom(_)) => {
+                if !is_precaution {
+                    self.keep_newest_point();
+                }
+                self.skip_point(error)?;
+            }
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// True while a backup reads the history, which can make room only afterwards.
+    pub(super) fn is_pinned(&self) -> bool {
+        Arc::strong_count(&self.pins) > 1
+    }
+
+    /// Lets the newest hourly point stand in for that of a deletion. It would otherwise be the next to make room.
+    fn keep_newest_point(&self) {
+        if let Err(error) = self.change_history(|history| history.repeat_before_deletion(&self.host)) {
+            tracing::warn!(folder = ?self.folder, %error, "the last point with deleted files may expire within a day");
+        }
     }
 
     fn save_making_room(
@@ -91,8 +110,11 @@ impl GroupCopy {
         if reasons.damaged.is_empty() {
             self.record_skipped(if reasons.is_precaution { "its home's boot" } else { "a mass deletion" }, &cause)?;
         } else {
-            self.rescue(&reasons.damaged, &before.at.0.to_string())
-                .map_err(|error| CopyError::HoldsGoodVersion(name_files(&reasons.damaged), error.into()))?;
+            let subfolder = before.at.0.to_string();
+            if let Err(error) = self.rescue(&reasons.damaged, &subfolder) {
+                let _copy_still_has_them = fs::remove_dir_all(self.folder.join(RESCUED).join(subfolder));
+                return Err(CopyError::HoldsGoodVersion(name_files(&reasons.damaged), error.into()));
+            }
         }
         lock(&self.deletions).go_on_without_point()
     }

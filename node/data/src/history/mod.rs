@@ -219,7 +219,7 @@ impl History {
         self.write_ids(DISMISSED, |point| point.marks.is_empty() || ids.contains(&point.id))
     }
 
-    /// Adds a set-aside point with the files of another. It keeps that one's time of save, on which later saves rely.
+    /// Adds a set-aside point with the files of another.
     pub(crate) fn set_aside(&mut self, id: &str, host: &str) -> Result<Point, CopyError> {
         let original = self.list_points()?.into_iter().find(|point| point.id == id);
         let original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
@@ -230,7 +230,23 @@ impl History {
             precedes_update: None,
             ..original
         };
-        let tree = self.load_snapshot(parse_id(id)?)?.tree;
+        self.repeat(point, host)
+    }
+
+    /// Adds a point from before a deletion with the files of the newest hourly point, unless that is one.
+    pub(crate) fn repeat_before_deletion(&mut self, host: &str) -> Result<(), CopyError> {
+        let hourly = self.list_points()?.into_iter().filter(|point| point.kind == PointKind::Hourly);
+        if let Some(newest) = hourly.max_by_key(|point| (point.saved_at, point.precedes_deletion))
+            && !newest.precedes_deletion
+        {
+            self.repeat(Point { precedes_deletion: true, ..newest }, host)?;
+        }
+        Ok(())
+    }
+
+    /// Stores a changed point under a new id. It keeps its time of save, on which later saves rely.
+    fn repeat(&mut self, point: Point, host: &str) -> Result<Point, CopyError> {
+        let tree = self.load_snapshot(parse_id(&point.id)?)?.tree;
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?.to_string();
         if point.is_suspect {
             self.write_ids(SUSPECT, |other| other.is_suspect || other.id == id)?;

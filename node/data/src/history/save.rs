@@ -59,7 +59,7 @@ pub(super) fn save_roots(
 ) -> Result<(Id, u64), CopyError> {
     let roots = sort_roots(roots)?;
     let mut store = Store::open(repository, new.kind != PointKind::Hourly, is_cancelled)?;
-    if new.kind == PointKind::Hourly && !new.precedes_deletion && !new.precedes_boot {
+    if new.kind == PointKind::Hourly && !new.precedes_deletion {
         store.margin = Room::measure(&repository.location.label)?.margin as usize;
     }
     let mut saver = Saver {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::index::Copied;
 use super::source::Source;
 use crate::manifest::{Manifest, ManifestLog};
+use crate::stream_end::{TailFlag, remove_flag};
 use crate::wire::Command;
 
 /// A cut that changes more entries gets a new log, so that their paths need no memory.
@@ -24,17 +25,27 @@ pub(super) struct Recorder {
     /// The entries that were sent since that cut, each with whether it was removed in between.
     changed: BTreeMap<(usize, PathBuf), bool>,
     retry_at: Instant,
+    flag: Option<TailFlag>,
 }
 
 impl Recorder {
     pub(super) fn new(manifest: Manifest) -> Self {
-        Self { manifest, log: None, changed: BTreeMap::new(), retry_at: Instant::now() }
+        remove_flag(&manifest.path);
+        Self { manifest, log: None, changed: BTreeMap::new(), retry_at: Instant::now(), flag: None }
     }
 
-    pub(super) fn on_sent(&mut self, root: usize, command: &Command, payload: &[u8]) {
-        if let Some((log, _)) = &mut self.log {
-            log.on_sent(root, command, payload);
+    /// Records that the receiver has confirmed all writes up to a moment, and that a tail sends the later ones.
+    pub(super) fn on_live_tail(&mut self, moment: Instant) {
+        if self.flag.is_none() {
+            let started = TailFlag::start(self.manifest.path.clone());
+            self.flag = started.inspect_err(|error| tracing::debug!(%error, "cannot record a live tail")).ok();
         }
+        if let Some(flag) = &self.flag {
+            flag.renew(moment);
+        }
+    }
+
+    pub(super) fn on_sent(&mut self, root: usize, command: &Command) {
         match command {
             Command::Open(path, _) | Command::HardLink { path, .. } => self.on_change(root, path.as_ref(), false),
             Command::Remove(path) | Command::Rename { from: path, .. } => self.on_change(root, path.as_ref(), true),

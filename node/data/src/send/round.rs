@@ -85,7 +85,7 @@ impl Round<'_> {
         }
         *self.backlog += payload.len() as u64 + 1;
         if let Some(recorder) = self.recorder {
-            recorder.on_sent(root, command, payload);
+            recorder.on_sent(root, command);
         }
         // A hold waits neither for the network nor for compression.
         if self.pace != Pace::Free {

@@ -105,7 +105,20 @@ impl Sender {
                 tail.paid_until = tail.paid_until.max(began) + price;
             }
         }
+        if !self.has_changes() {
+            self.log_live_tail(Instant::now());
+        }
         Ok(())
+    }
+
+    /// The receiver must have confirmed all writes up to `moment`.
+    fn log_live_tail(&mut self, moment: Instant) {
+        if self.has_tail()
+            && self.tail_obstacle.is_none()
+            && let Some(recorder) = &mut self.recorder
+        {
+            recorder.on_live_tail(moment);
+        }
     }
 
     /// Returns true once an attempt at a gap is due and within the limits.
@@ -141,6 +154,7 @@ impl Sender {
 
     /// Sends what has changed. Returns true if the receiver's journal then ends with a gap or a cut.
     pub(crate) fn seek_gap(&mut self) -> Result<bool, CopyError> {
+        let began = Instant::now();
         let search = if self.has_tail() { self.search_gap(&ATTEMPT, [].into())? } else { Search::Blind };
         // A change that a check has found, and that no event explains, may be a missed write.
         let is_suspect = search == Search::Found && self.sources.iter().any(|source| !source.suspects.is_empty());
@@ -154,6 +168,7 @@ impl Sender {
             tail.is_running = !must_stop;
             tail.is_behind = !is_gap;
             if is_gap && std::mem::replace(&mut tail.backlog, self.backlog) != self.backlog {
+                self.queue_clock(began);
                 self.channel.send_now(&Command::Gap)?;
             }
         }
@@ -183,6 +198,9 @@ impl Sender {
         if obstacle != self.tail_obstacle {
             self.channel.send_now(&Command::TailObstacle(obstacle.clone()))?;
             self.tail_obstacle = obstacle;
+        }
+        if let Some(moment) = outcome.moment {
+            self.log_live_tail(moment);
         }
         Ok(outcome)
     }

@@ -187,6 +187,26 @@ fn copy_goes_on_after_a_deletion_whose_point_does_not_fit() {
 }
 
 #[test]
+fn newest_point_stands_in_for_that_of_a_deletion_which_does_not_fit() {
+    with_own_mounts("newest_point_stands_in_for_that_of_a_deletion_which_does_not_fit", |hosts| {
+        mount_tmpfs(&hosts.path("standby"), c"size=24m");
+        copy_library(hosts, 0);
+        hosts.group_copy.save_point(PointKind::Hourly).unwrap();
+        write_noise(hosts, "film", 12 << 20);
+        fs::copy(hosts.path("original/film"), hosts.copy().join("film")).unwrap();
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+
+        fs::remove_file(hosts.path("original/film")).unwrap();
+        make_cut(&mut sender);
+        drop(sender);
+        hosts.join();
+        assert!(hosts.group_copy.history_error().unwrap().contains("before a mass deletion"));
+        assert!(hosts.group_copy.points().unwrap().iter().any(|point| point.precedes_deletion));
+    });
+}
+
+#[test]
 fn history_is_thinned_before_a_point_is_given_up() {
     with_own_mounts("history_is_thinned_before_a_point_is_given_up", |hosts| {
         mount_tmpfs(&hosts.path("standby"), c"size=8m");

@@ -1,7 +1,7 @@
 //! An original is compared with the manifest of its last cut.
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::ChangedFiles;
+use dunlin_gossip::model::{ChangedFiles, Overrun};
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
@@ -82,51 +82,41 @@ fn empty_file_is_a_change_only_if_it_was_emptied_after_the_cut() {
 }
 
 #[test]
-fn file_whose_copied_end_a_power_cut_has_dropped_is_no_change_but_any_later_write_is() {
-    // The content on the old home, whether it has the copied time, whether its inode predates the log, and the changes.
-    let cases = [
-        ("one", true, true, 0),
-        ("one", true, false, 1),
-        ("new", false, true, 1),
-        ("one\n\0\0\0\0", true, true, 0),
-        ("ONE\n\0\0\0\0", true, true, 1),
-        ("one\nTWO\n", true, true, 1),
-        ("one\ntwo\nthree\n", true, true, 1),
-    ];
-    for case @ (content, has_copied_time, predates_log, changes) in cases {
-        let mut hosts = Hosts::new();
-        let path = hosts.path("original/log");
-        let mut sender = connect(&mut hosts);
-        make_cut(&mut sender);
-        fs::write(&path, "one\ntwo\n").unwrap();
-        make_cut(&mut sender);
+fn overrun_is_absent_only_with_a_receipt_for_the_last_change_and_the_flag_of_an_earlier_boot() {
+    let mut hosts = Hosts::new();
+    fs::write(hosts.path("original/rows"), "1").unwrap();
+    make_cut(&mut connect(&mut hosts));
+    hosts.join();
+    let receipt = hosts.group_copy.receipt().unwrap();
+    let places = [(VolumeName("data".into()), hosts.path("original"))];
+    let measure = |it| LoggedCut::read(&hosts.path("manifests/1")).unwrap().measure_overrun(&places, it).unwrap();
+    assert_eq!(measure(Some(receipt)), Overrun::Unknown);
 
-        let modified = fs::metadata(&path).unwrap().modified().unwrap();
-        let_stamps_settle();
-        fs::write(&path, content).unwrap();
-        if has_copied_time {
-            File::open(&path).unwrap().set_modified(modified).unwrap();
-        }
-        if predates_log {
-            File::open(hosts.path("manifests/1")).unwrap().set_modified(SystemTime::now() + SETTLING).unwrap();
-        }
-        assert_eq!(compare(&hosts).unwrap().count, changes, "{case:?}");
-    }
+    fs::write(hosts.path("manifests/1.tail"), identify_boot().unwrap().to_string()).unwrap();
+    assert_eq!(measure(Some(receipt)), Overrun::Unknown);
+    fs::write(hosts.path("manifests/1.tail"), "7").unwrap();
+    assert_eq!(measure(Some(receipt)), Overrun::Absent);
+    assert_eq!(measure(None), Overrun::Unknown);
+    assert_eq!(measure(Some(Receipt { cut: receipt.cut + 2, ..receipt })), Overrun::Unknown);
+
+    let until = old_copy::find_last_change(&hosts.path("original")).unwrap() - Duration::from_secs(15);
+    assert_eq!(measure(Some(Receipt { until, ..receipt })), Overrun::Seconds(15));
 }
 
 #[test]
-fn overrun_is_the_time_from_the_logged_cut_to_the_last_change() {
-    let mut hosts = Hosts::new();
-    make_cut(&mut connect(&mut hosts));
-    fs::write(hosts.path("original/rows"), "1").unwrap();
-    let written = fs::metadata(hosts.path("original/rows")).unwrap().modified().unwrap();
-    File::open(hosts.path("manifests/1")).unwrap().set_modified(written - Duration::from_secs(15)).unwrap();
-
-    let cut = LoggedCut::read(&hosts.path("manifests/1")).unwrap();
-    assert_eq!(
-        cut.measure_overrun(&[(VolumeName("data".into()), hosts.path("original"))]).unwrap().unwrap().as_secs(),
-        15
-    );
+fn tail_flag_goes_when_its_sender_no_longer_renews_it() {
+    let hosts = Hosts::new();
+    let flag = stream_end::TailFlag::start(hosts.path("1")).unwrap();
+    for is_renewed in [true, false] {
+        let has_followed = (0..6_000).any(|_| {
+            if is_renewed {
+                flag.renew(Instant::now());
+            }
+            thread::park_timeout(Duration::from_millis(10));
+            hosts.path("1.tail").exists() == is_renewed
+        });
+        assert!(has_followed, "renewed: {is_renewed}");
+    }
 }
 
 #[test]

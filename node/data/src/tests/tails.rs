@@ -34,6 +34,8 @@ fn broken_stream_leaves_its_last_gap_under_the_number_of_its_last_cut() {
         let number = hosts.group_copy.cut().unwrap().number;
         fs::create_dir(hosts.path("original/folder")).unwrap();
         fs::write(hosts.path("original/folder/row"), "acknowledged").unwrap();
+        let written_at = SystemTime::now();
+        let_stamps_settle();
         make_gap(&mut sender)?;
         assert!(sender.has_changes());
         let at_gap = describe(&hosts.path("original"));
@@ -41,6 +43,8 @@ fn broken_stream_leaves_its_last_gap_under_the_number_of_its_last_cut() {
         sender.send_changes().unwrap();
 
         drop(sender);
+        hosts.join();
+        assert!(hosts.group_copy.receipt().unwrap().until > written_at);
         hosts.restart();
         assert_eq!(hosts.describe_copy(), at_gap);
         assert_eq!(hosts.group_copy.cut().unwrap().number, number);

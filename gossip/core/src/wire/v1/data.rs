@@ -17,6 +17,6 @@ record!(OldData {
         2 => changes,
         3 => is_overruled,
         4 => is_damage,
-        5 => overrun_seconds,
+        5 => overrun,
     }
 });

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 
 use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
 use dunlin_core::data::copies::Goal;
-use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
+use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, Receipt, find_mark};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, VolumeName};
+use dunlin_gossip::model::{GroupId, Overrun, VolumeName};
 
 use super::Copier;
+use super::peers::RECEIPT;
 use super::slots::list_groups_in;
 use crate::run::Agent;
 
@@ -33,7 +34,8 @@ impl Copier {
         for group in list_groups_in(&self.folder.with_file_name(MANIFESTS)).await {
             if self.ask(move |agent| agent.node.view().knows_group(group)).await == Ok(false) {
                 let _had_none = tokio::fs::remove_file(self.locate_resume_log(group)).await;
-                let _is_tried_again = tokio::fs::remove_file(self.locate_manifest(group)).await;
+                let manifest = self.locate_manifest(group);
+                let _is_tried_again = on_thread(move || Manifest::delete(&manifest)).await;
             }
         }
     }
@@ -51,12 +53,22 @@ impl Copier {
         }
     }
 
+    /// The last state of a group that this agent has got as a standby.
+    pub(crate) async fn find_receipt(&self, group: GroupId) -> Option<Receipt> {
+        self.slot(group).await.ok()?.copy.receipt()
+    }
+
     async fn compare(&self, group: GroupId, names: Vec<VolumeName>) -> Result<Option<Comparison>, MoveFailure> {
         let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
         let manifest = self.locate_manifest(group);
+        let Some(cut) = on_thread(move || LoggedCut::read(&manifest)).await? else { return Ok(None) };
+        let receipt = RECEIPT.ask(&self.net, cut.id.node, &group).await.unwrap_or_else(|error| {
+            tracing::info!(%group, %error, "the former standby does not say up to when it has got writes");
+            None
+        });
         let compare = move || {
-            let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
-            let overrun = if places.len() == names.len() { cut.measure_overrun(&places)? } else { None };
+            let overrun =
+                if places.len() == names.len() { cut.measure_overrun(&places, receipt)? } else { Overrun::Unknown };
             Ok(Some(Comparison {
                 cut: cut.id,
                 roots: cut.roots.clone(),

@@ -97,7 +97,10 @@ impl Ages {
             brief.map(|pair| pair[0]).partition(|point| point.precedes_deletion || point.precedes_boot);
 
         if regular.is_empty() && before_deletions.len() > MIN_DELETION_POINTS {
-            return before_deletions.into_iter().min_by_key(|point| point.bytes);
+            // Most boots damage nothing, so their points go first, apart from the newest.
+            let mut before_boots = before_deletions.iter().filter(|point| !point.precedes_deletion);
+            before_boots.next_back();
+            return before_boots.next().or_else(|| before_deletions.iter().min_by_key(|point| point.bytes)).copied();
         }
         regular.first().copied()
     }

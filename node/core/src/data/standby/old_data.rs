@@ -14,8 +14,8 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    CopyState, Fate, GroupId, Home, Mode, MovedData, OldData, OldDataId, PointKind, ReplicaKey, RestartCondition,
-    ServiceKey, Slot, VolumeName,
+    CopyState, Fate, GroupId, Home, Mode, MovedData, OldData, OldDataId, Overrun, PointKind, ReplicaKey,
+    RestartCondition, ServiceKey, Slot, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -83,11 +83,12 @@ pub(crate) fn doubt_ancestors(
     for (id, old) in view.copies.old_data.iter() {
         let is_doubtful = match old.base {
             Some(base) => old.fate != Fate::Left && cut < Some(base.number),
-            None => old.fate == Fate::Point,
+            None => old.fate == Fate::Point || old.overrun != Overrun::Unknown,
         };
         if is_doubtful && old.node != to && old.point.is_none() && !old.is_released && old.members.keys().any(&is_named)
         {
-            batch.push(write_old_data(*id, Some(&OldData { fate: Fate::SetAside, base: None, ..old.clone() })));
+            let fork = OldData { fate: Fate::SetAside, base: None, overrun: Overrun::Unknown, ..old.clone() };
+            batch.push(write_old_data(*id, Some(&fork)));
         }
     }
     batch
@@ -401,8 +402,7 @@ impl Task {
                     self.shortage = lacks_room.then_some(Shortage::MayDiscard);
                 }
                 Some(Comparison { changes, overrun, .. }) => {
-                    let overrun_seconds = overrun.map(|time| time.as_secs());
-                    old = OldData { fate: Fate::SetAside, base: None, changes, overrun_seconds, ..old };
+                    old = OldData { fate: Fate::SetAside, base: None, changes, overrun, ..old };
                 }
                 None => old.base = None,
             },

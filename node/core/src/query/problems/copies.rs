@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::slice;
 
-use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, GroupId, OldData};
+use dunlin_gossip::model::{Concern, CopyState, DataGroup, Fate, GroupId, OldData, Overrun};
 use dunlin_gossip::time::Wall;
 
 use super::ProblemRow;
@@ -206,10 +206,11 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         .and_then(|file| old.members.keys().find(|name| format!("{file}/").starts_with(&format!("{}/", name.0))));
     let first = damaged.or_else(|| old.members.keys().next())?.to_string();
     let files = if old.changes.count == 0 { String::new() } else { format!(" to {}", old.changes) };
-    let overrun = match old.overrun_seconds {
-        None => String::new(),
-        Some(0) => "; its last write is dated within a second of the last confirmed one".to_string(),
-        Some(seconds) => format!("; its last write is dated {} after the last confirmed one", span(seconds)),
+    let overrun = match old.overrun {
+        Overrun::Absent if old.error.is_none() => return None,
+        Overrun::Absent | Overrun::Unknown => String::new(),
+        Overrun::Seconds(0) => "; it wrote on for under a second after its last copy".to_string(),
+        Overrun::Seconds(seconds) => format!("; it wrote on for {} after its last copy", span(seconds)),
     };
     let (reason, text, remedy) = match (&old.error, &old.point) {
         (Some(error), _) => {

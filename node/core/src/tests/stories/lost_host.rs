@@ -1,7 +1,7 @@
 //! The loss of a host: its leases pass on together, and it is one problem.
 
 use dunlin_gossip::id::Generation;
-use dunlin_gossip::model::{Ballot, Fate, GroupId, OldData, OldDataId};
+use dunlin_gossip::model::{Ballot, Fate, GroupId, OldData, OldDataId, Overrun};
 
 use super::copy_reports::{GROUP, mounting, run_with_films, running, volume};
 use super::failures::container;
@@ -107,12 +107,15 @@ fn problem_of_a_set_aside_point_tells_a_moment_from_a_long_loss_and_from_damage(
     let mut describe = |old: OldData| {
         cluster.hosts[0].node.as_mut().expect("it runs").view.copies.old_data.set(OldDataId(1), Some(old.into()));
         let rows = query::problems(node(&cluster, 0), cluster.wall());
-        rows.into_iter().find(|row| row.text.contains("data2/rows")).expect("a problem")
+        rows.into_iter().find(|row| row.text.contains("data2/rows"))
     };
 
-    assert!(describe(OldData { overrun_seconds: Some(0), ..old.clone() }).text.contains("within a second"));
-    assert!(describe(OldData { overrun_seconds: Some(15), ..old.clone() }).text.contains("dated 15s after"));
-    let damage = describe(OldData { is_damage: true, ..old });
+    assert!(describe(OldData { overrun: Overrun::Absent, ..old.clone() }).is_none());
+    for (seconds, words) in [(0, "for under a second"), (15, "for 15s")] {
+        let problem = describe(OldData { overrun: Overrun::Seconds(seconds), ..old.clone() }).expect("a problem");
+        assert!(problem.text.contains(words), "{}", problem.text);
+    }
+    let damage = describe(OldData { is_damage: true, ..old }).expect("a problem");
     assert_eq!(damage.reason, "data-damaged");
     assert_eq!(damage.subject, "data2");
 }

@@ -168,3 +168,15 @@ fn ten_points_from_before_updates_stay_for_a_week() {
     standby.pass_hours(13, None);
     assert!(standby.list_kept().is_empty());
 }
+
+#[test]
+fn points_of_routine_boots_make_room_before_that_of_a_deletion() {
+    let mut standby = Standby::default();
+    standby.pass_hours(12, Some(PointKind::Hourly));
+    standby.points[1].precedes_deletion = true;
+    for point in &mut standby.points[2..] {
+        point.precedes_boot = true;
+    }
+    standby.fill_disk();
+    assert!(standby.list_kept().contains(&2));
+}
