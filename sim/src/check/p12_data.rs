@@ -189,7 +189,8 @@ pub(crate) fn record_homes(world: &mut World, no: HostNo) {
     }
 }
 
-/// Checks that a healthy process with data stops only for an operator's order, or because its data has another home.
+/// Checks that a healthy process with data stops only for an operator's order or a shutdown, or because its data has
+/// another home.
 pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let host = &world.hosts[no as usize];
     let Some(process) =
@@ -207,8 +208,10 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
         is_wanted && names.iter().all(is_home) && query::moves(node).is_empty()
     };
     let was_elsewhere = world.data.homes_elsewhere.get(&no).is_some_and(|at| at + STOP_DELAY > world.now);
+    let is_shutting_down = world.data.failover.departing.get(&no) == Some(&(host.boot, true));
     let is_exempt = names.is_empty()
         || was_elsewhere
+        || is_shutting_down
         || p13_failover::may_stop_for_lease(world, no, process)
         || host.is_removed
         || world.operator.ordered.contains(&no);

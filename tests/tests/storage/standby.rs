@@ -426,7 +426,7 @@ fn promotion_after_a_slow_removal_of_the_volume_returns_all_files() {
     run(home, "/root", &remedy(&listed, "dunlin volume promote")[1..]).unwrap();
     home.sh("dunlin scale shop/db=1");
     assert_eq!(inside(home, "shop/db", "ls /data | wc -l"), "501");
-    assert!(site.hosts[1].log("agent").contains("a point has the state from before"));
+    assert!(site.hosts[1].log("agent").contains("a point has the files that a cut deletes"));
     assert_eq!(read(home), "one / one");
 }
 

@@ -21,6 +21,15 @@ pub(crate) fn list_lone_mounts(spec: &ServiceSpec) -> impl Iterator<Item = (Stri
     })
 }
 
+/// The warning about a database that is mounted at this path of the container.
+pub(super) fn describe_danger(path: &str, target: &str) -> String {
+    format!(
+        "SQLite's journal of {path} gets no copy, so a takeover, a move (with failover, also a reboot) or a restore can \
+         lose rows or corrupt it; {}",
+        describe_remedy(target)
+    )
+}
+
 /// Names the folder to mount in place of the file at this path of the container.
 pub(crate) fn describe_remedy(target: &str) -> String {
     match target.rsplit_once('/') {

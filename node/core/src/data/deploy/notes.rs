@@ -11,7 +11,7 @@ use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName
 
 use super::facts::{Cluster, Kind, LocalPath, Report, SlowFile, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
-use super::journals::describe_remedy;
+use super::journals::describe_danger;
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
 use crate::contract::Message;
@@ -357,12 +357,7 @@ impl fmt::Display for Note {
                 "{path:?} on {file_system} may be too large to copy while it changes; backups then need \
                  x-dunlin.copy_pause"
             ),
-            Self::JournalStaysBehind { path, target } => write!(
-                f,
-                "SQLite's journal of {path} gets no copy, so a takeover, a move (with failover, also a reboot) or a \
-                 restore can lose rows or corrupt it; {}",
-                describe_remedy(target)
-            ),
+            Self::JournalStaysBehind { path, target } => f.write_str(&describe_danger(path, target)),
             Self::FolderForFile { path } => {
                 write!(f, "{path} does not exist and becomes a folder; if a file is meant, create it and deploy again")
             }

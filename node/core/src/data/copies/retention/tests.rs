@@ -132,7 +132,7 @@ fn point_before_a_deletion_or_a_boot_outlasts_a_busy_week_and_a_full_disk() {
     standby.points[4].precedes_deletion = true;
     standby.pass_hours(DAY + 2, Some(PointKind::Hourly));
     standby.fill_disk();
-    standby.pass_hours(6 * DAY, Some(PointKind::Hourly));
+    standby.pass_hours(WEEK - (DAY + 2), Some(PointKind::Hourly));
     assert!(standby.list_kept().contains(&3));
     assert!(standby.list_kept().contains(&5));
 }
