@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use apply::Applier;
 use deletions::{Deletions, Position};
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{Receipt, VolumeName};
 use journal::{JournalReader, JournalWriter, Record};
 use ledger::Ledger;
 pub use ledger::{CopiedRoot, Cut, Member};
@@ -40,7 +40,6 @@ use reservations::Reservation;
 use crate::error::{AtPath as _, CopyError};
 use crate::history::PointKind;
 use crate::staging::{self, DATA, Staging};
-use crate::stream_end::Receipt;
 use crate::wire::{Channel, Command, Reply};
 
 const STATE: &str = "state.json";
@@ -257,7 +256,7 @@ impl GroupCopy {
         result.and(told)
     }
 
-    /// The last state that a stream has brought since this was opened. It outlasts a promotion.
+    /// The time of the last writes that a stream has brought since this was opened.
     #[must_use]
     pub fn receipt(&self) -> Option<Receipt> {
         *lock(&self.receipt)

@@ -42,7 +42,6 @@ pub use send::{CutOutcome, FREEZE_LIMIT, Hold, Original, PATIENCE, Progress, Pro
 pub use staging::{
     CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,
 };
-pub use stream_end::Receipt;
 pub use wire::Channel;
 
 /// Lowers the priority of this thread for good, and of the threads that it starts.

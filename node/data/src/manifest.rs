@@ -12,11 +12,11 @@ use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ChangedFiles, CutId, MovedData, Overrun, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, CutId, MovedData, Overrun, Receipt, VolumeName};
 use dunlin_gossip::wire::codec;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks};
 use crate::error::{AtPath as _, CopyError};
 use crate::old_copy::{NOTE, find_last_change};
-use crate::stream_end::{Receipt, has_flag_of_earlier_boot, remove_flag};
+use crate::stream_end::{MAX_UNCONFIRMED, has_flag_of_earlier_boot, remove_flag};
 use crate::tree::{Entry, changed_at, remove_below, walk};
 use crate::wire::{Shape, WirePath};
 
@@ -151,6 +151,12 @@ fn read_record(log: &mut impl Read) -> Option<Record> {
 
 type Digests = BTreeMap<PathBuf, u64>;
 
+/// The entries that are no folders.
+fn list_files(digests: &Digests) -> impl Iterator<Item = &Path> {
+    let folder = digest_entry(Shape::Folder, 0, &[]);
+    digests.iter().filter(move |(_, digest)| **digest != folder).map(|(path, _)| path.as_path())
+}
+
 /// The last whole cut of a manifest.
 #[derive(Debug)]
 pub struct LoggedCut {
@@ -206,18 +212,24 @@ impl LoggedCut {
         places: &[(VolumeName, PathBuf)],
         receipt: Option<Receipt>,
     ) -> Result<Overrun, CopyError> {
-        // The confirmation of one cut may be lost. Any other number is of another stream.
-        let Some(receipt) = receipt.filter(|it| matches!(it.cut.checked_sub(self.id.number), Some(0 | 1))) else {
-            return Ok(Overrun::Unknown);
-        };
-        let mut longest = None;
+        let mut changed = UNIX_EPOCH;
         for (_, place) in places {
-            longest = longest.max(find_last_change(place)?.duration_since(receipt.until).ok());
+            changed = changed.max(find_last_change(place)?);
         }
-        Ok(match longest {
-            Some(time) => Overrun::Seconds(time.as_secs()),
-            None if self.had_live_tail => Overrun::Absent,
-            None => Overrun::Unknown,
+
+        let Some(Receipt(received)) = receipt else {
+            // A tail may have brought the writes just after the cut.
+            let beyond = changed.duration_since(self.logged_at).ok().filter(|time| *time > MAX_UNCONFIRMED);
+            return Ok(beyond.map_or(Overrun::Unknown, |time| Overrun::Seconds(time.as_secs())));
+        };
+        // A root has no place if it is empty, but also if its disk is not mounted.
+        let is_in_view = |(name, digests): (&VolumeName, &Digests)| {
+            places.iter().any(|(found, _)| found == name) || list_files(digests).next().is_none()
+        };
+        Ok(match changed.duration_since(UNIX_EPOCH + Duration::from_nanos(received)) {
+            Ok(time) => Overrun::Seconds(time.as_secs()),
+            Err(_) if self.had_live_tail && self.roots.keys().zip(&self.digests).all(is_in_view) => Overrun::Absent,
+            Err(_) => Overrun::Unknown,
         })
     }
 
@@ -237,8 +249,7 @@ impl LoggedCut {
                 }
             };
             let Some((_, place)) = places.iter().find(|(found, _)| found == name) else {
-                let folder = digest_entry(Shape::Folder, 0, &[]);
-                unseen.iter().filter(|(_, digest)| **digest != folder).for_each(|(path, _)| add(path));
+                list_files(&unseen).for_each(add);
                 continue;
             };
             walk(&Entry::open_root(place).at(place)?, place, |path, entry| {

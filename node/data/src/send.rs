@@ -48,6 +48,7 @@ use crate::error::CopyError;
 use crate::file_system::FileSystem;
 use crate::manifest::Manifest;
 use crate::packing::Packer;
+use crate::stream_end::date_receipt;
 use crate::tree::{Entry, Summary};
 use crate::wire::{Channel, Command, Commit, Reply};
 
@@ -449,7 +450,7 @@ impl Sender {
     /// Dates the cut or gap that follows.
     fn queue_clock(&mut self, moment: Instant) {
         if self.sources.iter().all(|source| source.abilities.takes_notes) {
-            self.channel.queue(&Command::Clock(SystemTime::now() - moment.elapsed()), &[]);
+            self.channel.queue(&Command::Clock(date_receipt(SystemTime::now() - moment.elapsed())), &[]);
         }
     }
 

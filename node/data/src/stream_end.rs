@@ -8,21 +8,17 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
-use serde::{Deserialize, Serialize};
+use dunlin_gossip::model::Receipt;
 
 /// The flag goes once a write may have been unconfirmed for this long. Busy data has a cut each second.
-const MAX_UNCONFIRMED: Duration = Duration::from_secs(2);
+pub(crate) const MAX_UNCONFIRMED: Duration = Duration::from_secs(2);
 
-/// The last state that a copy has got.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Receipt {
-    /// The number of its cut, which a tail may extend.
-    pub cut: u64,
-    /// It has all writes that had ended by this time of the sender's clock.
-    pub until: SystemTime,
+/// The receipt for all writes up to a time of this host's clock.
+pub(crate) fn date_receipt(time: SystemTime) -> Receipt {
+    Receipt(time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64))
 }
 
 fn locate_flag(manifest: &Path) -> PathBuf {

@@ -6,9 +6,10 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::model::Receipt;
 use dunlin_gossip::wire::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -122,8 +123,8 @@ pub(crate) enum Command {
     Known { token: u64, digests: Vec<u64> },
     /// Gives the cuts of this stream a token. Like `Known`, it needs [`Abilities::resumes`].
     Token(u64),
-    /// The next cut or gap has all writes up to this time of the sender's clock. Needs [`Abilities::takes_notes`].
-    Clock(SystemTime),
+    /// Dates the next cut or gap. Needs [`Abilities::takes_notes`].
+    Clock(Receipt),
 }
 
 /// The commands that a receiver takes for a root, beyond those of version 0.3.0.

@@ -7,7 +7,7 @@ use std::task::Poll;
 use dunlin_core::Node;
 use dunlin_core::contract::{
     CopyAtRest, CopyCommand, CopyReport, DriverCommand, DriverEvent, FeedOutcome, Input, MoveCommand, MoveFailure,
-    MoveOutcome, MoveReport, MoveStep, OldDataOutcome, OldDataStep, StartFailure, Transfer,
+    MoveOutcome, MoveReport, MoveStep, OldDataOutcome, OldDataStep, SealedCut, StartFailure, Transfer,
 };
 use dunlin_core::data::copies::verdict::{OfferedData, Verdict, judge_offer, list_lineages};
 use dunlin_core::data::copies::{Goal, InTheWay, Operation, Seal};
@@ -453,7 +453,8 @@ impl World {
                     p13_failover::check_takeover(self, no, home);
                 }
                 let goal = Goal::Promote { id, since: *since, roots: roots.clone(), is_rebuilt: false };
-                (*group, goal, MoveOutcome::Sealed(self.store(no).copies.get(group).map(|cut| cut.number)))
+                let cut = self.store(no).copies.get(group).map(|cut| SealedCut { number: cut.number, receipt: None });
+                (*group, goal, MoveOutcome::Sealed(cut))
             }
             MoveStep::Restore { since, point, transfer } => {
                 (transfer.group, Goal::Restore { id, since: *since, history: point.group }, MoveOutcome::Sealed(None))
@@ -487,7 +488,7 @@ impl World {
                 self.hosts[to as usize].disk.data.seal(seal, &names, Origin::Move(no, self.now));
                 p12_data::check_unused(self, no, names.iter());
                 p12_data::check_not_stale(self, no, names);
-                Ok(Progress::Ends(MoveOutcome::Sealed(task.number)))
+                Ok(Progress::Ends(MoveOutcome::Sealed(task.number.map(|number| SealedCut { number, receipt: None }))))
             }
             _ => Ok(Progress::Continues(
                 (caught_up.is_none() && task.reported.is_some()).then_some(MoveOutcome::CaughtUp),
@@ -500,7 +501,7 @@ impl World {
         let store = self.store(task.host);
         let needs_point = matches!(step, OldDataStep::Release(_));
         Some(match step {
-            OldDataStep::Compare(names) => OldDataOutcome::Compared(store.compare(group, &names)),
+            OldDataStep::Compare(names, _) => OldDataOutcome::Compared(store.compare(group, &names)),
             OldDataStep::Save { roots, kind, last_cut } => self.save_old_data(task.host, group, roots, kind, last_cut),
             OldDataStep::Release(roots) | OldDataStep::Discard(roots) => {
                 match self.pursue(task, group, Goal::Release { roots, needs_point }) {

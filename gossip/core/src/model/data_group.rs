@@ -170,7 +170,13 @@ pub struct OldData {
     pub is_damage: bool,
     /// For how long its node has written on after its stream.
     pub overrun: Overrun,
+    /// The last writes that the new home has got. None if it does not know their time.
+    pub receipt: Option<Receipt>,
 }
+
+/// A copy has all writes that had ended by this time of their home's clock, in nanoseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Receipt(pub u64);
 
 /// For how long a former home has written on after the last state that its standby got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -201,6 +207,7 @@ impl OldData {
             is_overruled: false,
             is_damage: false,
             overrun: Overrun::Unknown,
+            receipt: None,
         }
     }
 }

@@ -58,7 +58,7 @@ pub use container::{ContainerFile, ContainerOption, Content, FileContent, HostDe
 pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
 pub use data_group::{
     ChangedFiles, Concern, CopyState, CutId, DataGroup, Fate, FormerStandbys, GroupId, OldData, OldDataId, Overrun,
-    Protection, ProtectionLevel,
+    Protection, ProtectionLevel, Receipt,
 };
 pub use data_move::{MoveId, MoveKind, MoveOrder, MoveState, MovedData};
 pub use dependency::{Dependency, StartCondition};

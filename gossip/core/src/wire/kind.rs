@@ -481,6 +481,8 @@ mod tests {
         assert_eq!(codec::decode(&released).as_ref(), Ok(&old));
         let explained = OldData { is_damage: true, overrun: crate::model::Overrun::Seconds(15), ..old.clone() };
         assert_eq!(hex(&codec::encode(&explained)), hex(&released) + "eeeeef020401010502020f");
+        let dated = OldData { receipt: Some(crate::model::Receipt(9)), ..old.clone() };
+        assert_eq!(hex(&codec::encode(&dated)), hex(&released) + "eeeeef0106020109");
         let mut compared = OldData { base: Some(crate::model::CutId { node, number: 9 }), is_overruled: true, ..old };
         compared.changes.add("c");
         let extensions = format!("eeeeef03011201{}09020401016301030101", "01".repeat(16));

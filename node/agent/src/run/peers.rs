@@ -84,10 +84,6 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         let copier = agent.copier();
         async move { copier.check(group).await }
     });
-    router.answer(&copies::RECEIPT, |agent, group| {
-        let copier = agent.copier();
-        async move { copier.find_receipt(group).await }
-    });
     router.answer(&rollbacks::CHECK_RESTORES, |agent, (stack, restores)| {
         let copier = agent.copier();
         async move { copier.check_restores(&stack, restores).await }
@@ -243,8 +239,6 @@ mod tests {
         golden.check(&backup::folder::FOLDER, r#""backup-folder""#);
 
         // After 0.4.0.
-        let receipt = r#"{"cut":3,"until":{"secs_since_epoch":1,"nanos_since_epoch":2}}"#;
-        golden.check_query(&copies::RECEIPT, r#"{"copy-receipt":7}"#, receipt);
         let point = r#"{"node":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1],"group":7,"id":"0f","target":null}"#;
         let restore = format!(r#"{{"point":{point},"roots":["a"]}}"#);
         let check = format!(r#"{{"check-restores":["shop",[{restore}]]}}"#);

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, Overrun, PointKind, UpdateId, VolumeName,
-    Workload,
+    ChangedFiles, Concern, CutId, GroupId, Lineages, MovedData, OldDataId, Overrun, PointKind, Receipt, UpdateId,
+    VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Wall};
 
@@ -91,8 +91,9 @@ pub struct GrantHorizon {
 /// The work on old data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OldDataStep {
-    /// Compares these roots with the last cut that this node has sent. The shell reports `Compared`.
-    Compare(Vec<VolumeName>),
+    /// Compares these roots with the last cut that this node has sent, and their times with the new home's receipt. The
+    /// shell reports `Compared`.
+    Compare(Vec<VolumeName>, Option<Receipt>),
     /// Deletes these roots without a point, except for a user's folders. The shell reports `Released`.
     Discard(Vec<VolumeName>),
     /// Saves these roots as a point. The shell reports `Saved` or `NoRoom`.

@@ -35,7 +35,7 @@ pub use event::{
     TrustEvent,
 };
 pub use input::{CurrentRecord, FloatingReport, Input, LoadSample, NodeConfig, PathReport, RouteReport};
-pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
+pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, SealedCut, Transfer};
 pub use notify::{Delivery, DeliveryError, NotifyCommand, NotifyReport, Reach, Sighting};
 pub use operation::{ATTACHED_LABEL, ContainerImage, Operation, PathKind, PathStatus, ProcessList, RUN_OF_LABEL};
 pub use output::{Output, Outputs};

@@ -7,7 +7,7 @@ use core::fmt;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, VolumeName};
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, Receipt, VolumeName};
 use dunlin_gossip::time::Duration;
 use serde::{Deserialize, Serialize};
 
@@ -96,13 +96,22 @@ pub struct MoveReport {
     pub outcome: MoveOutcome,
 }
 
+/// The cut from which a new home begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SealedCut {
+    /// Its number.
+    pub number: u64,
+    /// The time of its last writes, if a promoted copy knows that.
+    pub receipt: Option<Receipt>,
+}
+
 /// The content of a [`MoveReport`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     /// Further copying would not shorten the stop.
     CaughtUp,
-    /// The target has a complete copy on its disk. It is the cut with this number, or else a point.
-    Sealed(Option<u64>),
+    /// The target has a complete copy on its disk. It is this cut, or else a point.
+    Sealed(Option<SealedCut>),
     /// The copies are in their places, or deleted. Other data that was in the way now has these paths.
     Done(Vec<String>),
     /// The command has ended without its result.

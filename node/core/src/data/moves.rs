@@ -26,7 +26,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 use step::Step;
 
 use crate::allocation::OwnAllocation;
-use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep};
+use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, SealedCut};
 use crate::data::failover::{Failover, Situation};
 use crate::data::standby::Protector;
 use crate::snapshot::{Batch, Snapshot};
@@ -130,7 +130,7 @@ pub(crate) struct Run {
     /// The data that its transfer covers.
     sent: MovedData,
     /// The number of the cut that the target has sealed.
-    sealed_cut: Option<u64>,
+    sealed_cut: Option<SealedCut>,
     /// The attempts that have failed in a row, and those among them that had stopped the services.
     failures: u32,
     stops: u32,

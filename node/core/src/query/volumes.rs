@@ -118,7 +118,7 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         let node = home_name(view, old.node);
         notes.extend(old.error.iter().map(|error| format!("{node} cannot put its old data away: {error}")));
         if old.is_released && old.overrun == Overrun::Absent {
-            notes.push(format!("{node} keeps its data from before a takeover; see `dunlin volume history {volume}`"));
+            notes.push(format!("{node} keeps its data from before a takeover, with no sign of a lost write; see `dunlin volume history {volume}`"));
         } else if old.is_released {
             notes.push(format!("{node} keeps writes that the data may lack; see `dunlin volume history {volume}`"));
         }

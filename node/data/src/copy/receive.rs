@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use dunlin_gossip::hash::mix;
+use dunlin_gossip::model::Receipt;
 use dunlin_gossip::time::Wall;
 
 use super::apply::{Applier, label};
@@ -25,7 +26,6 @@ use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::packing::Unpacker;
 use crate::staging::{Staging, find_device, identify};
-use crate::stream_end::Receipt;
 use crate::tree::{Entry, Summary, walk};
 use crate::wire::{
     Abilities, Channel, Command, Commit, Description, HASHES_PER_MESSAGE, Reply, Shape, digest_known, read_frame,
@@ -76,8 +76,7 @@ pub(super) struct Receiver<'a> {
     /// One for each root, until the first cut is judged.
     first_cuts: Vec<FirstCut>,
     counts_at_gap: Counts,
-    /// The sender's time of the last gap.
-    clock_at_gap: Option<SystemTime>,
+    receipt_at_gap: Option<Receipt>,
     /// True if the sender is of a version that has tails.
     knows_tails: bool,
     unapplied: Unapplied,
@@ -122,7 +121,7 @@ impl<'a> Receiver<'a> {
             tallies: roots.iter().map(|_| Tally::default()).collect(),
             first_cuts: roots.iter().map(|_| FirstCut::default()).collect(),
             counts_at_gap: Counts::default(),
-            clock_at_gap: None,
+            receipt_at_gap: None,
             knows_tails: false,
             unapplied: Unapplied::default(),
             selected: 0,
@@ -154,7 +153,7 @@ impl<'a> Receiver<'a> {
         self.reply(&Reply::Ready(self.copy.cut().map_or(0, |cut| cut.number)))?;
         *lock(&self.copy.freeze_cause) = None;
         let mut payload = Vec::new();
-        let mut clock = None;
+        let mut receipt = None;
         for count in 1_u64.. {
             let command = read_frame(&mut self.channel.input)?;
             read_payload(&command, &mut self.channel.input, &mut payload)?;
@@ -167,15 +166,15 @@ impl<'a> Receiver<'a> {
                 Command::Describe { path, blocks, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => {
                     self.describe(&PathBuf::from(path), &blocks, size)?;
                 }
-                Command::Clock(time) => clock = Some(time),
+                Command::Clock(time) => receipt = Some(time),
                 Command::Commit(commit) => {
                     self.commit(commit)?;
-                    self.record_receipt(clock.take());
+                    *lock(&self.copy.receipt) = receipt.take();
                     self.keep_saving(scope)?;
                 }
                 Command::Gap if self.number.is_some() => {
                     self.journal.mark_gap()?;
-                    self.clock_at_gap = clock.take();
+                    self.receipt_at_gap = receipt.take();
                     self.counts_at_gap = lock(&self.copy.deletions).copy_counts();
                 }
                 Command::TailObstacle(obstacle) => {
@@ -289,12 +288,8 @@ impl<'a> Receiver<'a> {
         let at = last.at.plus(Duration::from_millis(1));
         tracing::info!(folder = ?self.copy.folder, cut = last.number, "keeps the writes since the last cut");
         self.store_cut(Cut { changed_at: at, at, ..last })?;
-        self.record_receipt(self.clock_at_gap);
+        *lock(&self.copy.receipt) = self.receipt_at_gap;
         Ok(())
-    }
-
-    fn record_receipt(&self, clock: Option<SystemTime>) {
-        *lock(&self.copy.receipt) = self.number.zip(clock).map(|(cut, until)| Receipt { cut, until });
     }
 
     /// Checks that the copy is still in its place, and judges the deletions since the last cut.

@@ -51,6 +51,10 @@ impl OpenFiles {
         self.access.iter().filter(|(_, access)| **access >= least).map(|(inode, _)| *inode).collect()
     }
 
+    pub(super) fn has_direct_writer(&self) -> bool {
+        self.access.values().any(|access| *access == Access::Direct)
+    }
+
     /// Assumes that each unresolved mapping is on this device too. A file that is mistaken for one is only read more.
     pub(super) fn assume_device(&mut self, device: u64) {
         for (pid, number, is_writable) in self.unresolved.clone() {

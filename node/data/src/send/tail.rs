@@ -105,10 +105,15 @@ impl Sender {
                 tail.paid_until = tail.paid_until.max(began) + price;
             }
         }
-        if !self.has_changes() {
+        if !self.has_changes() && self.is_woken_by_each_write() {
             self.log_live_tail(Instant::now());
         }
         Ok(())
+    }
+
+    /// False if a write can wait unnoticed for the next cut of idle data, as one by libaio or to a root that is a file.
+    fn is_woken_by_each_write(&self) -> bool {
+        self.sources.iter().all(|source| source.id.is_some()) && !self.open_files.has_direct_writer()
     }
 
     /// The receiver must have confirmed all writes up to `moment`.
@@ -199,7 +204,9 @@ impl Sender {
             self.channel.send_now(&Command::TailObstacle(obstacle.clone()))?;
             self.tail_obstacle = obstacle;
         }
-        if let Some(moment) = outcome.moment {
+        if let Some(moment) = outcome.moment
+            && (!outcome.is_empty || self.is_woken_by_each_write())
+        {
             self.log_live_tail(moment);
         }
         Ok(outcome)

@@ -97,10 +97,14 @@ fn overrun_is_absent_only_with_a_receipt_for_the_last_change_and_the_flag_of_an_
     fs::write(hosts.path("manifests/1.tail"), "7").unwrap();
     assert_eq!(measure(Some(receipt)), Overrun::Absent);
     assert_eq!(measure(None), Overrun::Unknown);
-    assert_eq!(measure(Some(Receipt { cut: receipt.cut + 2, ..receipt })), Overrun::Unknown);
+    let unmounted = LoggedCut::read(&hosts.path("manifests/1")).unwrap().measure_overrun(&[], Some(receipt));
+    assert_eq!(unmounted.unwrap(), Overrun::Unknown);
 
-    let until = old_copy::find_last_change(&hosts.path("original")).unwrap() - Duration::from_secs(15);
-    assert_eq!(measure(Some(Receipt { until, ..receipt })), Overrun::Seconds(15));
+    let earlier = old_copy::find_last_change(&hosts.path("original")).unwrap() - Duration::from_secs(15);
+    assert_eq!(measure(Some(stream_end::date_receipt(earlier))), Overrun::Seconds(15));
+
+    File::open(hosts.path("manifests/1")).unwrap().set_modified(earlier).unwrap();
+    assert_eq!(measure(None), Overrun::Seconds(15));
 }
 
 #[test]

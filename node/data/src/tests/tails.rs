@@ -44,7 +44,7 @@ fn broken_stream_leaves_its_last_gap_under_the_number_of_its_last_cut() {
 
         drop(sender);
         hosts.join();
-        assert!(hosts.group_copy.receipt().unwrap().until > written_at);
+        assert!(hosts.group_copy.receipt().unwrap().0 > stream_end::date_receipt(written_at).0);
         hosts.restart();
         assert_eq!(hosts.describe_copy(), at_gap);
         assert_eq!(hosts.group_copy.cut().unwrap().number, number);

@@ -18,5 +18,6 @@ record!(OldData {
         3 => is_overruled,
         4 => is_damage,
         5 => overrun,
+        6 => receipt,
     }
 });

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use dunlin_core::contract::MoveFailure;
+use dunlin_core::contract::{MoveFailure, SealedCut};
 use dunlin_core::data::copies::{
     Cause, Goal, HeldCut, HeldHistory, HeldRoot, Holder, Inventory, Operation, OperationError,
 };
@@ -24,8 +24,8 @@ pub(super) struct Reached {
     pub(super) renamed: Vec<RenamedData>,
     /// True if an order has got a copy of its own.
     pub(super) is_rebuilt: bool,
-    /// The number of the cut that has been settled.
-    pub(super) settled: Option<u64>,
+    /// The cut that has been settled.
+    pub(super) settled: Option<SealedCut>,
 }
 
 pub(super) fn describe_cut(cut: Cut) -> HeldCut {
@@ -145,7 +145,10 @@ impl Work<'_> {
             Operation::DeletePoints(ids, _) => self.run(move |copy| copy.remove_points_if_idle(&ids)).await?,
             Operation::SaveAges(ages) => self.run(move |copy| copy.save_ages(&ages)).await?,
             Operation::Rebuild(order, point) => self.rebuild(order, point).await?,
-            Operation::Settle => self.reached.settled = Some(self.run(GroupCopy::seal).await?.number),
+            Operation::Settle => {
+                let number = self.run(GroupCopy::seal).await?.number;
+                self.reached.settled = Some(SealedCut { number, receipt: self.slot.copy.receipt() });
+            }
             Operation::InheritMarks => {
                 for member in self.slot.copy.cut().into_iter().flat_map(|cut| cut.members) {
                     let Some(place) = drivers.find_place(&member.root.name).await? else { continue };

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use dunlin_core::contract::{CopyReport, Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Transfer};
+use dunlin_core::contract::{
+    CopyReport, Input, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, SealedCut, Transfer,
+};
 use dunlin_core::data::copies::Goal;
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_core::query::{self, MoveProgress};
@@ -214,7 +216,10 @@ impl Attempt {
         };
         tokio::select! {
             failure = steer => failure,
-            result = copy => Ok(MoveOutcome::Sealed(Some(result?.map_err(|error| target.judge_stream(error))?))),
+            result = copy => {
+                let number = result?.map_err(|error| target.judge_stream(error))?;
+                Ok(MoveOutcome::Sealed(Some(SealedCut { number, receipt: None })))
+            }
         }
     }
 }

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 
 use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
 use dunlin_core::data::copies::Goal;
-use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, Receipt, find_mark};
+use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, Overrun, VolumeName};
+use dunlin_gossip::model::{GroupId, Receipt, VolumeName};
 
 use super::Copier;
-use super::peers::RECEIPT;
 use super::slots::list_groups_in;
 use crate::run::Agent;
 
@@ -53,22 +52,17 @@ impl Copier {
         }
     }
 
-    /// The last state of a group that this agent has got as a standby.
-    pub(crate) async fn find_receipt(&self, group: GroupId) -> Option<Receipt> {
-        self.slot(group).await.ok()?.copy.receipt()
-    }
-
-    async fn compare(&self, group: GroupId, names: Vec<VolumeName>) -> Result<Option<Comparison>, MoveFailure> {
+    async fn compare(
+        &self,
+        group: GroupId,
+        names: Vec<VolumeName>,
+        receipt: Option<Receipt>,
+    ) -> Result<Option<Comparison>, MoveFailure> {
         let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
         let manifest = self.locate_manifest(group);
-        let Some(cut) = on_thread(move || LoggedCut::read(&manifest)).await? else { return Ok(None) };
-        let receipt = RECEIPT.ask(&self.net, cut.id.node, &group).await.unwrap_or_else(|error| {
-            tracing::info!(%group, %error, "the former standby does not say up to when it has got writes");
-            None
-        });
         let compare = move || {
-            let overrun =
-                if places.len() == names.len() { cut.measure_overrun(&places, receipt)? } else { Overrun::Unknown };
+            let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
+            let overrun = cut.measure_overrun(&places, receipt)?;
             Ok(Some(Comparison {
                 cut: cut.id,
                 roots: cut.roots.clone(),
@@ -99,7 +93,9 @@ impl Copier {
     ) -> Result<OldDataOutcome, MoveFailure> {
         let slot = self.slot(group).await?;
         match step {
-            OldDataStep::Compare(names) => self.compare(group, names).await.map(OldDataOutcome::Compared),
+            OldDataStep::Compare(names, receipt) => {
+                self.compare(group, names, receipt).await.map(OldDataOutcome::Compared)
+            }
             OldDataStep::Discard(names) => self.release(group, names, false).await,
             OldDataStep::Release(names) => self.release(group, names, true).await,
             OldDataStep::Save { roots, kind, last_cut } => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::data::updates::CUT_PATIENCE;
 use dunlin_core::query::MoveProgress;
-use dunlin_data::{Point, Receipt};
+use dunlin_data::Point;
 use dunlin_gossip::model::{GroupId, MoveId, UpdateId, VolumeName};
 use dunlin_peer::{Endpoint, Query};
 
@@ -49,6 +49,3 @@ pub(crate) const HASTEN_CUT: Query<GroupId, ()> = Query::new("hasten-cut", MAX_M
 /// Has a home compare a group with its copy. The answer has the first difference, if there is one.
 pub(crate) const CHECK: Query<GroupId, Result<Option<String>, MoveFailure>> =
     Query::new("check-copy", MAX_MESSAGE, READ_ALL);
-/// Asks a former standby for the last state of a group that it has got.
-pub(crate) const RECEIPT: Query<GroupId, Option<Receipt>> =
-    Query::new("copy-receipt", MAX_MESSAGE, Duration::from_secs(10));

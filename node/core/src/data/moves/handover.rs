@@ -11,6 +11,7 @@ use dunlin_gossip::model::{
 };
 
 use super::write_order;
+use crate::contract::SealedCut;
 use crate::data::homes::batch_of;
 use crate::data::homes::implicit::set_superseded;
 use crate::data::standby::old_data::{doubt_ancestors, reinstate, write_old_data};
@@ -71,8 +72,8 @@ impl Handover {
 }
 
 /// The batch with the new homes, the order, and the records of the data that stays on the old home.
-/// `cut` is the number of the cut that becomes the data.
-pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<u64>) -> Batch {
+/// `cut` becomes the data.
+pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<SealedCut>) -> Batch {
     let mut batch = Batch::new();
     let mut arriving = order.members.clone();
     let mut caches = MovedData::new();
@@ -111,8 +112,9 @@ pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
     // No operator has given a cache up, and it has no copy. So it is a problem, and no note calls it old.
     for (members, fate, is_overruled) in [(saved, fate, false), (left, Fate::Left, false), (caches, Fate::Left, true)] {
         if order.from != order.to && !members.is_empty() {
-            let base = cut.map(|number| CutId { node: order.to, number });
-            let old = OldData { base, is_overruled, ..OldData::new(order.from, order.group, members, fate) };
+            let base = cut.map(|cut| CutId { node: order.to, number: cut.number });
+            let receipt = cut.and_then(|cut| cut.receipt);
+            let old = OldData { base, receipt, is_overruled, ..OldData::new(order.from, order.group, members, fate) };
             let kind = if is_overruled { u64::MAX } else { fate as u64 };
             batch.push(write_old_data(OldDataId(mix(id.0, kind)), Some(&old)));
         }
@@ -132,7 +134,7 @@ pub(crate) fn hand_over(view: &View, id: MoveId, order: &MoveOrder, cut: Option<
         to: order.to,
         name: header_of(view, order.to).map(|header| header.name.clone()),
         since: order.renewed(),
-        start: if fate == Fate::SetAside { Start::MaybeEarlier(cut) } else { Start::Current },
+        start: if fate == Fate::SetAside { Start::MaybeEarlier(cut.map(|cut| cut.number)) } else { Start::Current },
         left: batch,
     };
     handover.into_batch(view)

@@ -385,7 +385,7 @@ impl Task {
             _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Discard(roots)),
             (_, Some(_)) => Some(OldDataStep::Release(roots)),
             (Fate::Point, None) if is_proven && can_spare(view, old) => Some(OldDataStep::Discard(roots)),
-            (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots)),
+            (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots, old.receipt)),
             (Fate::Point, None) => save(PointKind::Last),
             (Fate::SetAside, None) => save(PointKind::SetAside),
         }
