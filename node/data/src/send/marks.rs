@@ -25,12 +25,21 @@ impl Source {
         }
         Ok(mark)
     }
+
+    fn find_disk(&self) -> Result<u64, CopyError> {
+        Ok(self.open()?.identity().0)
+    }
 }
 
 impl Sender {
     /// Marks the originals before the receiver has the cut. So a home that returns with an earlier mark has lost data.
     pub(super) fn write_marks(&mut self) -> Result<(), CopyError> {
         self.check_marks()?;
+        let changed = std::mem::take(&mut self.changed_roots);
+        // A root that is a file may have no mark. Only that of a folder on its disk would show a snapshot's return.
+        let unmarked = changed.iter().map(|number| &self.sources[*number]).filter(|source| source.lineage.is_none());
+        let changed_disks: Vec<u64> = unmarked.map(Source::find_disk).collect::<Result<_, _>>()?;
+
         for source in &mut self.sources {
             let Some(lineage) = &source.lineage else { continue };
             // If the agent's disk takes no writes, the root is marked itself.
@@ -38,7 +47,8 @@ impl Sender {
             // An agent that stops cancels its streams, and then writes the marks that are owed.
             self.progress.advance(0)?;
 
-            if !self.changed_roots.remove(&source.number)
+            if !changed.contains(&source.number)
+                && !changed_disks.contains(&source.find_disk()?)
                 && let Some((owed, present)) = owed.as_ref().zip(source.check_mark()?)
                 && owed.record(&source.path, &present, self.number).is_ok()
             {

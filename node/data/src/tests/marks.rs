@@ -54,3 +54,20 @@ fn snapshot_from_before_a_change_does_not_get_the_mark_of_the_last_cut() {
         assert!(matches!(try_cut(sender), Err(CopyError::Replaced(_))));
     });
 }
+
+#[test]
+fn idle_folder_gets_the_mark_of_a_single_file_that_changes_on_its_disk() {
+    if lacks_root("idle_folder_gets_the_mark_of_a_single_file_that_changes_on_its_disk") {
+        return;
+    }
+    let mut hosts = Hosts::new();
+    hosts.suffixes = &["", "2"];
+    fs::write(hosts.path("original2"), "").unwrap();
+    hosts.branch_off(1);
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+
+    // Otherwise a snapshot of that disk from before the write would have the mark of the last cut.
+    add_and_cut(&hosts, &mut sender, "original2");
+    assert_eq!(find_mark(&hosts.path("original")).unwrap().number, 2);
+}

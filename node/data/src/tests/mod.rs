@@ -193,10 +193,12 @@ impl Hosts {
 
     fn start(&mut self, channel: Channel, writers: impl Writers + 'static) -> Result<Sender, CopyError> {
         self.progress = Arc::default();
-        let original = |suffix| Original {
-            path: self.path(&format!("original{suffix}")),
-            lineage: is_root().then(|| self.lineage.clone()),
-            owed_mark: Some(self.path(&format!("marked/owed/data{suffix}"))),
+        let original = |suffix| {
+            let path = self.path(&format!("original{suffix}"));
+            // An agent marks a file only in a group without a folder.
+            let is_marked = is_root() && (!path.is_file() || !self.path("original").is_dir());
+            let owed_mark = Some(self.path(&format!("marked/owed/data{suffix}")));
+            Original { path, lineage: is_marked.then(|| self.lineage.clone()), owed_mark }
         };
         let originals: Vec<Original> = self.suffixes.iter().map(original).collect();
         let log = self.resumes.then(|| self.path("log"));
