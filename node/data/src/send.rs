@@ -138,6 +138,8 @@ pub struct Sender {
     scanned_at: SystemTime,
     /// The files that writers open too briefly for a scan.
     reopened: BTreeSet<Inode>,
+    /// True if a rest has overlooked a changed file since the last cut.
+    has_overlooked: bool,
     tracker: Option<Tracker>,
     /// True if a tail is to follow the next cut.
     pub wants_tail: bool,
@@ -150,6 +152,8 @@ pub struct Sender {
     pub(crate) always_freezes: bool,
     #[cfg(test)]
     pub(crate) avoids_gaps: bool,
+    #[cfg(test)]
+    pub(crate) always_walks: bool,
     pub(crate) max_compared: u64,
     pub(crate) renames_from: u64,
     pub(crate) follows_from: Option<u64>,
@@ -209,6 +213,7 @@ impl Sender {
             open_files: OpenFiles::default(),
             scanned_at: SystemTime::UNIX_EPOCH,
             reopened: BTreeSet::new(),
+            has_overlooked: false,
             tracker: None,
             wants_tail: false,
             tail: None,
@@ -219,6 +224,8 @@ impl Sender {
             always_freezes: false,
             #[cfg(test)]
             avoids_gaps: false,
+            #[cfg(test)]
+            always_walks: false,
             max_compared: unseen::MAX_COMPARED,
             renames_from: MIN_RENAMED,
             follows_from: Some(LARGE),

@@ -119,10 +119,11 @@ impl Sender {
             }
             return self.channel.flush().map(|()| CutOutcome { unfinished, ..outcome });
         };
-        // Writers that have just needed a freeze get no more time for the next cut than the patience.
+        // Writers that have just needed a freeze get the next one as soon as the patience is over.
         let was_restless = matches!(self.last_freeze, Some((at, FreezeCause::Restless)) if at >= began);
         self.failures = was_restless.then_some((moment, MIN_TRIES));
         self.stalls = 0;
+        self.has_overlooked = false;
         if let Some(path) = self.sources.iter().find_map(|it| Some(it.path.join(it.suspects.keys().next()?))) {
             return Err(CopyError::MissedWrite(path));
         }
@@ -189,7 +190,8 @@ impl Sender {
         let is_overdue =
             self.failures.is_some_and(|(since, count)| count >= MIN_TRIES && since.elapsed() >= self.patience);
         match self.find_freeze_cause()? {
-            Some(FreezeCause::Mapped(..)) if is_overdue || !have_calls_ended => {}
+            Some(FreezeCause::Mapped(..)) if !have_calls_ended => {}
+            Some(cause @ FreezeCause::Mapped(..)) => self.freeze(cause, outcome)?,
             Some(cause) => return self.freeze(cause, outcome),
             None if have_calls_ended => {
                 self.attempt(&Hold::Nobody, outcome)?;
@@ -197,7 +199,7 @@ impl Sender {
                 if !outcome.is_decided() && self.tracker.is_none() && self.track_writes().is_ok() && self.catch_up()? {
                     self.attempt(&Hold::Nobody, outcome)?;
                 }
-                if !outcome.is_decided() && !is_overdue {
+                if !outcome.is_decided() {
                     self.send_bulk()?;
                     self.attempt(&Hold::Throttle, outcome)?;
                 }

@@ -197,6 +197,10 @@ impl Index {
         )
     }
 
+    pub(super) fn count_entries(&self) -> usize {
+        self.folders.values().map(Entries::len).sum()
+    }
+
     /// The number of entries and blocks at and below a path.
     pub(super) fn weigh(&self, path: &Path) -> u64 {
         self.list_below(path).map(|(_, copied)| 1 + copied.content.count()).sum()
@@ -297,7 +301,7 @@ impl Index {
     }
 
     fn collect_inodes(&self) -> InodeFilter {
-        let mut inodes = InodeFilter::with_room_for(self.folders.values().map(Entries::len).sum());
+        let mut inodes = InodeFilter::with_room_for(self.count_entries());
         for copied in self.folders.values().flat_map(Entries::values).chain(&self.root) {
             inodes.insert(copied.inode);
         }

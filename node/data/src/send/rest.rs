@@ -27,6 +27,8 @@ use crate::tree::{Entry, changed_at, stamp_of, walk};
 const SEARCH: Duration = Duration::from_millis(250);
 /// The most files that each round looks at, because a writer has opened them right after an earlier one.
 const MAX_REOPENED: usize = 1_024;
+/// The most entries that a rest walks although it has events. Two walks have to fit into one hold.
+const MAX_WALKED: usize = 20_000;
 const TICK_POLL: Duration = Duration::from_micros(500);
 
 /// A moment on the clock that gives files their times. That clock advances every 1 to 10 ms.
@@ -60,8 +62,8 @@ impl Tick {
 pub(super) struct Rest {
     /// The small mapped files, with their blocks from before the round.
     mapped: BTreeMap<Unseen, Vec<Block>>,
-    /// The entries that the round has looked at.
-    inspected: BTreeSet<Inode>,
+    /// The entries that the round has looked at. None if it has walked all.
+    inspected: Option<BTreeSet<Inode>>,
 }
 
 impl Source {
@@ -84,11 +86,11 @@ impl Source {
         Ok(since.follows(&entry) && read == Some(stamp_of(&entry)))
     }
 
-    /// True if the entries that a round has looked at have not changed since its start. Without fanotify, that is all.
-    fn has_round_rested(&mut self, since: Tick, is_watched: bool) -> Result<bool, CopyError> {
+    /// True if the entries that a round has looked at have not changed since its start. After a walk, that is all.
+    fn has_round_rested(&mut self, since: Tick, has_walked: bool) -> Result<bool, CopyError> {
         let root = self.open()?;
         let mut has_rested = true;
-        if !is_watched {
+        if has_walked {
             walk(&root, &self.path, |_, entry| {
                 has_rested &= since.follows(entry);
                 Ok(())
@@ -124,6 +126,7 @@ impl Sender {
     /// Waits for a pause of the writers, and makes a round in it. None if they disturb each round.
     pub(super) fn seek_rest(&mut self, deadline: Instant, uses_clones: bool) -> Result<Option<Rest>, CopyError> {
         let last_start = deadline.min(Instant::now() + SEARCH);
+        let walks = self.must_walk();
         while Instant::now() < last_start {
             let roots = self.wait_for_visited()?;
             distribute(self.drain_events(&roots), &mut self.sources);
@@ -145,28 +148,44 @@ impl Sender {
                     source.add_hint(path, Hint::Touched);
                 }
             }
+            if walks {
+                distribute(None, &mut self.sources);
+            }
             if !self.run_round(Pace::Held(deadline), uses_clones)? {
                 return Ok(None);
             }
 
-            if self.has_round_rested(since)?
+            if self.has_round_rested(since, walks)?
                 && !has_clock_gone_back(began)
                 && self.list_mappings()?.is_some_and(|files| files.iter().all(|file| mapped.contains_key(file)))
             {
                 let visited = self.sources.iter().flat_map(|it| it.visited.iter().filter_map(|at| it.index.get(at)));
-                return Ok(Some(Rest { mapped, inspected: visited.map(|copied| copied.inode).collect() }));
+                let inspected = (!walks).then(|| visited.map(|copied| copied.inode).collect());
+                return Ok(Some(Rest { mapped, inspected }));
             }
         }
         Ok(None)
     }
 
-    fn has_round_rested(&mut self, since: Tick) -> Result<bool, CopyError> {
+    /// True if the next rest has to look at all entries. A writer that moves on to another file after each hold would
+    /// otherwise always seem to be [overlooked](Self::has_overlooked_writer).
+    fn must_walk(&self) -> bool {
+        #[cfg(test)]
+        if self.always_walks {
+            return true;
+        }
+        self.watcher.is_none()
+            || (self.has_overlooked
+                && self.sources.iter().map(|it| it.index.count_entries()).sum::<usize>() <= MAX_WALKED)
+    }
+
+    fn has_round_rested(&mut self, since: Tick, has_walked: bool) -> Result<bool, CopyError> {
         #[cfg(test)]
         if self.omission == Some(super::Omission::SecondLook) {
             return Ok(true);
         }
         for source in &mut self.sources {
-            if !source.has_round_rested(since, self.watcher.is_some())? {
+            if !source.has_round_rested(since, has_walked)? {
                 return Ok(false);
             }
         }
@@ -218,9 +237,7 @@ impl Sender {
     /// A file leaves `/proc` before it sends the event of its closing, and a throttled writer can stop in between. A
     /// scan also misses a process that forks and exits. So this looks again, once the writers have run on.
     pub(super) fn has_overlooked_writer(&mut self, rest: &Rest) -> Result<bool, CopyError> {
-        if self.watcher.is_none() {
-            return Ok(false);
-        }
+        let Some(inspected) = &rest.inspected else { return Ok(false) };
         self.scan_open_files()?;
         if !wait_for_calls(&self.writers.list_running()) {
             return Ok(true);
@@ -236,7 +253,7 @@ impl Sender {
         let inodes: BTreeSet<Inode> = written.chain(self.open_files.access.keys()).copied().collect();
         distribute(Some(events), &mut self.sources);
         for source in &mut self.sources {
-            let found = source.index.find(&(&inodes - &rest.inspected));
+            let found = source.index.find(&(&inodes - inspected));
             candidates.extend(found.into_iter().map(|(path, _)| (source.number, path)));
         }
 
@@ -246,12 +263,13 @@ impl Sender {
         let mut has_overlooked = false;
         for (root, path) in candidates {
             if let Some(inode) = self.sources[root].find_changed(&roots[root], &path)?
-                && !rest.inspected.contains(&inode)
+                && !inspected.contains(&inode)
             {
                 self.reopened.insert(inode);
                 has_overlooked = true;
             }
         }
+        self.has_overlooked |= has_overlooked;
         Ok(has_overlooked)
     }
 }

@@ -89,6 +89,45 @@ fn writer_that_no_throttle_stops_is_frozen_only_once_the_patience_is_over() {
 }
 
 #[test]
+fn writer_that_was_frozen_once_is_throttled_again_for_the_next_cut() {
+    with_file_system("writer_that_was_frozen_once_is_throttled_again_for_the_next_cut", "btrfs", |hosts| {
+        let mut log = File::create(hosts.path("original/log")).unwrap();
+        let mut was_frozen = false;
+        let (mut sender, _) = connect(hosts, move |hold| {
+            was_frozen |= hold == Some(&Hold::FreezeAll);
+            if hold != Some(&Hold::FreezeAll) && !(was_frozen && hold == Some(&Hold::Throttle)) {
+                log.write_all(b"row").unwrap();
+            }
+        });
+        sender.patience = Duration::ZERO;
+        assert_eq!(make_cut(&mut sender).proof, Some(Proof::Standstill));
+
+        // On a busy machine, one throttle can be too short.
+        assert!((0..20).any(|_| make_cut(&mut sender).proof == Some(Proof::Rest)));
+    });
+}
+
+#[test]
+fn writer_that_moves_on_to_another_file_after_each_throttle_gets_a_rest() {
+    with_file_system("writer_that_moves_on_to_another_file_after_each_throttle_gets_a_rest", "btrfs", |hosts| {
+        let paths: Vec<PathBuf> = (0..2_000).map(|number| hosts.path(&format!("original/{number}"))).collect();
+        for path in &paths {
+            fs::write(path, "").unwrap();
+        }
+        let mut next = paths.into_iter().cycle();
+        let (mut sender, _) = connect(hosts, move |hold| {
+            if hold != Some(&Hold::Throttle) {
+                File::options().append(true).open(next.next().unwrap()).unwrap().write_all(b"row").unwrap();
+            }
+        });
+
+        // The first round looks at each file anyway.
+        sender.cut().unwrap();
+        assert!((0..20).any(|_| sender.cut().unwrap().proof == Some(Proof::Rest)));
+    });
+}
+
+#[test]
 fn mapping_gets_its_own_process_frozen_only_if_it_is_large() {
     with_file_system("mapping_gets_its_own_process_frozen_only_if_it_is_large", "ext4", |hosts| {
         let (mut sender, holds) = connect(hosts, |_| {});

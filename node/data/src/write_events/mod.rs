@@ -160,9 +160,15 @@ impl Registry {
         if let Some(probe) = self.probes.get(&device).and_then(Weak::upgrade) {
             return Ok(probe);
         }
-        // A folder that takes no file says nothing about its file system, so this failure is not remembered.
-        let file = proof::create_file(folder).map_err(cannot("create a probe file"))?;
-        let proven = self.find_or_start_tracer().and_then(|tracer| Probe::start(tracer, kind, file));
+        // The tracer comes first, so that a kernel without one wakes no disk.
+        let proven = match self.find_or_start_tracer() {
+            Ok(tracer) => {
+                // A folder that takes no file says nothing about its file system, so this failure is not remembered.
+                let file = proof::create_file(folder).map_err(cannot("create a probe file"))?;
+                Probe::start(tracer, kind, file)
+            }
+            Err(failure) => Err(failure),
+        };
         match &proven {
             Ok(probe) => {
                 self.probes.insert(device, Arc::downgrade(probe));

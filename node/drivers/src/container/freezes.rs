@@ -60,9 +60,9 @@ impl Container {
         !self.started_at.elapsed().is_ok_and(|age| age < STARTUP) && self.group.can_throttle()
     }
 
-    /// Ends the hold of a freezer that has died.
+    /// Ends the hold of a freezer that has died. One that is only late still needs the record of the group's own limit.
     fn release(&self) -> io::Result<()> {
-        let unthrottled = self.group.unthrottle();
+        let unthrottled = self.group.restore_limit();
         if self.group.is_freeze_requested()? { thaw_unless_held(&self.group).and(unthrottled) } else { unthrottled }
     }
 }

@@ -339,6 +339,8 @@ struct Cutter {
     waiting: Vec<CheckReply>,
     /// The time by which the holds so far are within their share.
     paid_until: Instant,
+    /// The moment from which the last update has wanted a cut.
+    last_update: Option<Instant>,
     failed: u32,
     /// When the core last heard of a cut, and what it heard of the history then.
     reported: Option<(Instant, Option<String>)>,
@@ -360,6 +362,7 @@ impl Cutter {
             pauses,
             waiting: Vec::new(),
             paid_until: Instant::now(),
+            last_update: None,
             failed: 0,
             reported: None,
         }
@@ -430,9 +433,10 @@ impl Cutter {
                     self.reported = None;
                 }
                 Ok(FeedRequest::CutSince(asked)) => {
-                    // Holds beyond their share delay the cuts after the update.
+                    // Holds beyond their share delay the cuts after the update, so only its first attempt is free.
                     let has_credit = self.paid_until <= Instant::now() + SAVED_UP + FREEZE_LIMIT * FREEZE_SHARE;
-                    if !self.last_cut.includes(asked) && self.failed < MAX_FAILED && has_credit {
+                    let is_first = self.last_update.replace(asked) != Some(asked);
+                    if !self.last_cut.includes(asked) && self.failed < MAX_FAILED && (is_first || has_credit) {
                         self.sender.is_awaited = true;
                         // An update would otherwise go on without its point.
                         self.sender.patience = CUT_PATIENCE / 2;

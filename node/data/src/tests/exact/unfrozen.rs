@@ -18,6 +18,8 @@ pub(super) enum Setting {
     /// The writer is frozen whenever it maps a file, but another one runs on.
     BesideBystander,
     Unwatched,
+    /// Each rest looks at all entries, as after it has overlooked a writer.
+    Walking,
 }
 
 /// Judges all cuts until `count` of them have this proof. Returns the first wrong one, with the count before it.
@@ -46,6 +48,7 @@ fn run_stream(
         Setting::Plain | Setting::Restless => {}
         Setting::BesideBystander => sender.max_compared = 0,
         Setting::Unwatched => sender.drop_watcher(),
+        Setting::Walking => sender.always_walks = true,
     }
 
     let mut proven = 0;
@@ -66,7 +69,7 @@ fn run_stream(
             wrong => return Err((wrong, proven)),
         }
         let is_typical = match setting {
-            Setting::Plain | Setting::Unwatched => true,
+            Setting::Plain | Setting::Unwatched | Setting::Walking => true,
             Setting::Restless => !outcome.throttled_for.is_zero(),
             Setting::BesideBystander => !outcome.frozen_for.is_zero(),
         };
@@ -121,6 +124,7 @@ fn assert_right_cuts_in_each_setting(test: &str, count: u32) {
         assert_right_cuts(test, &["btrfs", "ext4", "xfs"], Proof::Rest, setting, count);
     }
     assert_right_cuts(test, &["btrfs"], Proof::Rest, Setting::Unwatched, count);
+    assert_right_cuts(test, &["btrfs"], Proof::Rest, Setting::Walking, count);
 }
 
 #[test]
@@ -146,6 +150,13 @@ fn hundred_thousand_cuts_at_gaps_are_states_that_existed() {
 fn hundred_thousand_cuts_at_rest_are_states_that_existed() {
     let test = "hundred_thousand_cuts_at_rest_are_states_that_existed";
     assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Plain, 25_000);
+}
+
+#[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_cuts_that_walk_are_states_that_existed() {
+    let test = "hundred_thousand_cuts_that_walk_are_states_that_existed";
+    assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Walking, 25_000);
 }
 
 #[test]
