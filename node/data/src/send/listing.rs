@@ -47,7 +47,7 @@ impl Sender {
             // The first cut does not compare everything, so the last stream's check goes on.
             self.check = Check::Routine;
             let has_same_roots = known.roots.iter().map(|(path, _)| path).eq(originals.iter().map(|it| &it.path));
-            self.passes[1] = if has_same_roots { known.check } else { Pass::now(true) };
+            self.passes = if has_same_roots { known.passes } else { [Pass::later(false), Pass::now(true)] };
             token = Some(known.token);
         }
         if let Some(path) = log

@@ -42,10 +42,10 @@ enum Record {
         block_size: u64,
         roots: Vec<WirePath>,
     },
-    /// The following entries hold from the cut with this number on. The check of all entries has come this far.
+    /// The following entries hold from the cut with this number on. The checks have come this far.
     Cut {
         number: u64,
-        check: Pass,
+        passes: [Pass; 2],
     },
     /// Some blocks of the next file.
     Blocks(Vec<Block>),
@@ -89,7 +89,7 @@ pub(super) struct Known {
     pub(super) token: u64,
     pub(super) block_size: u64,
     pub(super) number: u64,
-    pub(super) check: Pass,
+    pub(super) passes: [Pass; 2],
     pub(super) roots: Vec<(PathBuf, KnownFiles)>,
 }
 
@@ -106,7 +106,7 @@ impl Known {
         }
 
         let roots = roots.into_iter().map(|root| (root.into(), KnownFiles::new())).collect();
-        let mut known = Self { token, block_size, number: 0, check: Pass::later(true), roots };
+        let mut known = Self { token, block_size, number: 0, passes: [Pass::later(false), Pass::later(true)], roots };
         let mut blocks = Vec::new();
         loop {
             match read_frame(&mut log) {
@@ -122,9 +122,9 @@ impl Known {
     fn add(&mut self, record: Record, blocks: &mut Vec<Block>) -> Option<()> {
         match record {
             Record::Header { .. } => return None,
-            Record::Cut { number, check } => {
+            Record::Cut { number, passes } => {
                 self.number = number;
-                self.check = check;
+                self.passes = passes;
             }
             Record::Blocks(more) => blocks.extend(more),
             Record::File { root, path, attributes, inode, stamp, is_unchecked } => {
@@ -171,8 +171,8 @@ pub(super) struct ResumeLog {
     file: Option<(File, u64)>,
     /// True if a file waits for its entry.
     pub(super) has_waiting: bool,
-    /// The state of the check that the file has.
-    check: Option<Pass>,
+    /// The state of the checks that the file has.
+    passes: Option<[Pass; 2]>,
     /// The next update needs a cut from after this time.
     due: Instant,
 }
@@ -181,7 +181,7 @@ impl ResumeLog {
     /// Draws a token, unless the stream resumes one.
     pub(super) fn new(path: PathBuf, token: Option<u64>) -> Self {
         let token = token.unwrap_or_else(|| RandomState::new().hash_one(()));
-        Self { path, token, file: None, has_waiting: true, check: None, due: Instant::now() }
+        Self { path, token, file: None, has_waiting: true, passes: None, due: Instant::now() }
     }
 
     /// Revokes the entries at and below a path. That must precede the next gap or cut.
@@ -244,7 +244,7 @@ impl Sender {
             let boot = crate::identify_boot()?;
             let roots = self.sources.iter().map(|source| source.path.as_path().into()).collect();
             write_record(&mut file, &Record::Header { boot, token: log.token, block_size: self.block_size, roots })?;
-            write_record(&mut file, &Record::Cut { number, check: self.passes[1].clone() })?;
+            write_record(&mut file, &Record::Cut { number, passes: self.passes.clone() })?;
             for source in &self.sources {
                 for (path, copied) in source.index.list_below(Path::new("")).filter(|it| it.1.waits == Waits::LOGGED) {
                     write_entry(&mut file, source.number, &path, copied)?;
@@ -272,14 +272,13 @@ impl Sender {
         }
         let Some(log) = &mut self.resume_log else { return Ok(()) };
         let Some((file, _)) = &log.file else { return Ok(()) };
-        let check = &self.passes[1];
-        if !log.has_waiting && log.check.as_ref() == Some(check) {
+        if !log.has_waiting && log.passes.as_ref() == Some(&self.passes) {
             return Ok(());
         }
 
         let mut append = || {
             let mut file = BufWriter::new(file);
-            write_record(&mut file, &Record::Cut { number: self.number, check: check.clone() })?;
+            write_record(&mut file, &Record::Cut { number: self.number, passes: self.passes.clone() })?;
             let mut has_waiting = false;
             for source in self.sources.iter_mut().filter(|it| log.has_waiting && it.file_system.has_reliable_stamps()) {
                 has_waiting |= source.log_files(&mut file, |inode| self.open_files.access.contains_key(&inode))?;
@@ -290,7 +289,7 @@ impl Sender {
             Ok(has_waiting) => log.has_waiting = has_waiting,
             Err(error) => return log.give_up(&error),
         }
-        log.check = Some(check.clone());
+        log.passes = Some(self.passes.clone());
         log.due = Instant::now() + self.settling;
         Ok(())
     }
