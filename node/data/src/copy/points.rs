@@ -151,7 +151,11 @@ impl GroupCopy {
             marks: cut.list_marks(),
             ..Point::new(before.at, PointKind::Hourly)
         };
-        let Point { id, volumes, .. } = history.save(new, &self.host, &roots, &|| false)?;
+        let Point { id, volumes, .. } = match history.save(new, &self.host, &roots, &|| false) {
+            // The set-aside point has the same files.
+            Err(CopyError::NoRoom(_)) if !damaged.is_empty() => return lock(&self.deletions).go_on_without_point(),
+            saved => saved?,
+        };
         tracing::info!(?volumes, point = id, follows_boot, "a point has the files that a cut deletes or replaces");
         lock(&self.deletions).record_point(id)
     }

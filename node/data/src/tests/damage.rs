@@ -19,7 +19,7 @@ impl StreamContext for Agent {
     }
 
     fn make_room(&self) {
-        if let Some(oldest) = self.copy.points().unwrap().into_iter().next() {
+        if let Some(oldest) = self.copy.points().unwrap().into_iter().find(|it| it.kind == PointKind::Hourly) {
             self.copy.remove_points(&[oldest.id]).unwrap();
         }
     }
@@ -263,5 +263,27 @@ fn good_version_is_kept_without_room_for_a_point() {
         send_cut(hosts, "first", None).unwrap();
         assert!(send_cut(hosts, "first", None).unwrap_err().to_string().contains("data/film"));
         assert!(fs::read(hosts.copy().join("film")).unwrap() == film);
+    });
+}
+
+#[test]
+fn point_with_the_good_version_spares_a_full_standby_a_second_copy_of_it() {
+    with_own_mounts("point_with_the_good_version_spares_a_full_standby_a_second_copy_of_it", |hosts| {
+        mount_tmpfs(&hosts.path("standby"), c"size=100m");
+        copy_library(hosts, 2 << 20);
+        send_cut(hosts, "first", None).unwrap();
+        hosts.group_copy.save_point(PointKind::Hourly).unwrap();
+        hosts.group_copy.let_files_rest();
+
+        // This leaves less than a routine point has to spare.
+        let disk = File::open(hosts.path("standby")).unwrap();
+        let spare = staging::count_spare_bytes(&disk, Path::new("standby")).unwrap();
+        fs::write(hosts.path("standby/ballast"), vec![1; spare as usize - 500_000]).unwrap();
+
+        damage(&hosts.path("original/film"), 7);
+        send_cut(hosts, "second", None).unwrap();
+        send_cut(hosts, "second", None).unwrap();
+        assert_eq!(list_damaged(hosts), ["data/film"]);
+        hosts.assert_same();
     });
 }
