@@ -135,7 +135,11 @@ pub fn choose_points(
         chosen.retain(|root, _| scope::is_own(view, &stack, id, root));
     }
     for root in chosen.keys() {
-        scope::check_other_writers(view, &stack, id, root)?;
+        // Version 0.4.0 has rolled back the data of other stacks too, and that has to be undone.
+        if update.rollback.is_none() {
+            scope::check_own_paths(view, &stack, id, root)?;
+        }
+        scope::check_later_versions(view, &stack, id, root)?;
     }
     if chosen.is_empty() { Err(StackRejection::NoPoint { stack, id }) } else { Ok(chosen) }
 }

@@ -83,21 +83,29 @@ fn is_updated_since(view: &View, stack: &StackName, id: UpdateId) -> bool {
     })
 }
 
-/// Checks that a root has no data of another stack alone, and none that another stack may have migrated.
-pub(super) fn check_other_writers(
+/// Checks that a root has no data of another stack alone.
+pub(super) fn check_own_paths(
     view: &View,
     stack: &StackName,
     id: UpdateId,
     root: &VolumeName,
 ) -> Result<(), StackRejection> {
     let own = list_own_paths(view, stack, id, root);
-    for (other, path) in list_other_writers(view, stack, root) {
-        if !own.contains(&path) {
-            return Err(StackRejection::TakesOtherData { stack: stack.clone(), other, path });
-        }
-        if is_updated_since(view, &other, id) {
-            return Err(StackRejection::OtherWriterUpdated { stack: stack.clone(), other, path });
-        }
+    match list_other_writers(view, stack, root).into_iter().find(|(_, path)| !own.contains(path)) {
+        Some((other, path)) => Err(StackRejection::TakesOtherData { stack: stack.clone(), other, path }),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Checks that a root has no data that a later version of another stack may have migrated.
+pub(super) fn check_later_versions(
+    view: &View,
+    stack: &StackName,
+    id: UpdateId,
+    root: &VolumeName,
+) -> Result<(), StackRejection> {
+    match list_other_writers(view, stack, root).into_iter().find(|(other, _)| is_updated_since(view, other, id)) {
+        Some((other, path)) => Err(StackRejection::OtherWriterUpdated { stack: stack.clone(), other, path }),
+        None => Ok(()),
+    }
 }

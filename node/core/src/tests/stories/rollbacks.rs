@@ -379,6 +379,23 @@ fn rollback_is_refused_if_its_folder_is_nested_with_that_of_another_stack() {
 }
 
 #[test]
+fn rollback_of_an_earlier_version_that_took_data_of_another_stack_can_be_undone() {
+    let cluster = update_beside_cloud(&["/cloud"], &["/shop"]);
+    let (target, update) = last_update(&cluster);
+    let id = UpdateId(target.0 + 1);
+    let rollback = DataRollback { target, sources: [].into(), restored: [].into(), state: RollbackState::Done };
+    let points = Some([(GROUP, PointState::Kept)].into());
+    let mut view = view_of(&cluster, 0).clone();
+    view.copies
+        .updates
+        .insert((stack(), id), StackUpdate { points, rollback: Some(rollback), ..update.clone() }.into());
+
+    let volumes = [volume("/cloud"), volume("/shop")].into();
+    let point = Point { volumes, precedes_update: Some(id), ..Point::new(cluster.wall(), PointKind::Last) };
+    assert_eq!(choose_points(&view, &stack(), id, vec![(source(GROUP), point)]).expect("roots").len(), 2);
+}
+
+#[test]
 fn rollback_takes_the_data_that_its_stack_no_longer_mounts() {
     let mut cluster = deploy_versions(&[]);
     deploy_with_folders(&mut cluster, "shop", 1, &["/db", "/shop"]);
