@@ -54,6 +54,18 @@ fn removal_of_a_live_home_is_refused_until_its_data_has_moved() {
 }
 
 #[test]
+#[ignore = "nightly: takes a minute"]
+fn home_can_be_removed_right_after_a_power_cut() {
+    if !can_run("home_can_be_removed_right_after_a_power_cut") {
+        return;
+    }
+    let mut site = start_shop();
+    site.cut_power(0);
+    let said = run(&site.hosts[1], "/root", &["node", "rm", "h1"]).unwrap();
+    assert!(said.contains("check `docker ps` there"), "{said}");
+}
+
+#[test]
 fn uninstall_moves_the_data_first_and_refuses_while_it_cannot() {
     if !can_run("uninstall_moves_the_data_first_and_refuses_while_it_cannot") {
         return;

@@ -22,6 +22,7 @@ use dunlin_core::text::{listed, token_text};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Token, TokenId};
 use dunlin_host::clock;
+use dunlin_peer::PeerError;
 use dunlin_transport::JoinToken;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -32,6 +33,7 @@ use super::lookup::{self, SharedName};
 use super::router::{ApiCall, Router};
 use crate::identity::certificates::StartedRotation;
 use crate::relay;
+use crate::relay::ROUND_TRIPS;
 
 /// How long a rate-limited write is retried, because half of the work is already done. Even after the largest deploy,
 /// the next write is accepted within a minute.
@@ -108,6 +110,10 @@ fn find_target(node: &Node, text: &str) -> Result<Target, Rejection> {
     Ok(Target { known, admitted, tokens })
 }
 
+async fn is_answering(context: &Context, node: NodeId) -> bool {
+    !matches!(ROUND_TRIPS.ask(&context.net, node, &()).await, Err(PeerError::Net(_) | PeerError::Silent { .. }))
+}
+
 async fn remove(context: &Context, by: &Caller, body: RemoveNodeBody) -> Result<RemovedNode, Rejection> {
     let RemoveNodeBody { node: text, compromised, ack, timeout_ms } = body;
     let target = context.handle.read(move |node| find_target(node, &text)).await??;
@@ -120,16 +126,18 @@ async fn remove(context: &Context, by: &Caller, body: RemoveNodeBody) -> Result<
         return Err(NodeRejection::AlreadyRemoved { name, node: id }.into());
     }
     let endangered = context.handle.read(move |node| list_endangered_by_removal(node.view(), id)).await?;
-    if !endangered.is_empty() && !compromised {
+    // A host that has just lost its power still counts as up.
+    if !endangered.is_empty() && !compromised && is_answering(context, id).await {
         return Err(NodeRejection::HasLiveData { name, data: listed(endangered) }.into());
     }
 
     let request = Request::RemoveNode { node: id, ack, timeout: write_timeout(timeout_ms) };
     let mut written = context.submit(by, request).await?;
     if !endangered.is_empty() {
-        written
-            .warnings
-            .push(format!("the last writes to {} stay on {name}; no standby gets them", listed(endangered)));
+        written.warnings.push(format!(
+            "no standby gets further writes to {} on {name}; check `docker ps` there",
+            listed(endangered)
+        ));
     }
     let compromised = if compromised {
         let (aftermath, revoked) = contain_compromise(context, by, target).await?;
