@@ -101,4 +101,19 @@ fn journal_beside_a_single_file_survives_power_cuts_and_is_named_as_a_risk() {
         site.boot(0);
         assert_eq!(inside(&site.hosts[0], "shop/db", "cat /app/rows-wal || true"), "committed", "after cut {cut}");
     }
+
+    let home = &site.hosts[0];
+    let refusal = run(home, "/root", &["volume", "move", "/root/shop/rows", "h2"]).unwrap_err();
+    assert!(refusal.contains("would lose the rows in SQLite's journal"), "{refusal}");
+    assert_eq!(inside(home, "shop/db", "cat /app/rows-wal || true"), "committed");
+
+    inside(home, "shop/db", "true >/app/rows-wal");
+    home.sh("dunlin volume move /root/shop/rows h2");
+    inside(home, "shop/db", "echo committed >/app/rows-wal");
+    wait_for_writes(home, "/root/shop/rows");
+    site.hosts[1].sh("sync -f /");
+    site.cut_power(1);
+    until("the promotion", TIMEOUT, || run(&site.hosts[0], "/root", &["volume", "promote", "/root/shop/rows"]));
+    site.boot(1);
+    until_shown(&site.hosts[1], &["events"], "may lack the writes in /var/lib/dunlin/journals/");
 }

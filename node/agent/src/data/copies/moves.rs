@@ -209,7 +209,9 @@ impl Attempt {
         let steer = async {
             if has_caught_up.await.is_ok() {
                 self.await_stop(finishing).await?;
-                drivers.find_data(&names(), true).await?;
+                for (_, place) in drivers.find_data(&names(), true).await? {
+                    drivers.check_journal(&place).await?;
+                }
                 let _has_failed_already = finish.send(());
             }
             std::future::pending().await

@@ -62,7 +62,7 @@ coded_enum! {
         "wrong-digest" => WrongDigest { peer: String, digest: String },
         /// The container engine created a container with a warning, for example that it discarded a limit.
         "engine-warning" => EngineWarning { service: String, text: String },
-        /// A database that is mounted as a single file has changed without its journal, which stays in an archive.
+        /// A database that is mounted as a single file goes on without its journal, which stays in an archive.
         "journal-set-aside" => JournalSetAside { file: String, archive: String },
         /// Too many events occurred at once, and some are missing.
         "events-dropped" => EventsDropped { count: u64 },
@@ -161,7 +161,7 @@ impl fmt::Display for NodeEvent {
             }
             Self::EngineWarning { service, text } => write!(f, "the container engine warns about {service}: {text}"),
             Self::JournalSetAside { file, archive } => {
-                write!(f, "{file} has changed without its journal, and may lack the writes in {archive}")
+                write!(f, "{file} goes on without its journal, and may lack the writes in {archive}")
             }
             Self::EventsDropped { count } => write!(f, "dropped {count} events: too many occurred at once"),
         }

@@ -24,8 +24,8 @@ pub(crate) fn list_lone_mounts(spec: &ServiceSpec) -> impl Iterator<Item = (Stri
 /// The warning about a database that is mounted at this path of the container.
 pub(super) fn describe_danger(path: &str, target: &str) -> String {
     format!(
-        "SQLite's journal of {path} gets no copy, so a takeover, a move (with failover, also a reboot) or a restore can \
-         lose rows or corrupt it; {}",
+        "SQLite's journal of {path} gets no copy, so a takeover (also at a reboot) or a restore can lose rows or \
+         corrupt it, and a move can fail; {}",
         describe_remedy(target)
     )
 }

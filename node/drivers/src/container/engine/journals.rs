@@ -9,18 +9,19 @@ mod records;
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerSummary, MountPoint};
-use dunlin_core::contract::{NodeEvent, StartFailure, StartSpec};
+use dunlin_core::contract::{MoveFailure, NodeEvent, StartFailure, StartSpec};
 use dunlin_core::view::mounts::is_within;
 use dunlin_gossip::model::{ContainerOption, MountSource, ReplicaKey, Slot};
 use records::{Archive, MountedFile};
 use tokio::time::timeout;
 
 use super::{Engine, LABEL};
+use crate::Drivers;
 use crate::blocking::blocking;
 use crate::container::calls::{CALL_TIMEOUT, call, status, text};
 use crate::container::guard::kill_now;
@@ -133,10 +134,10 @@ impl Engine {
                         .save_archive(folder, |to| archive::download(&docker, file, &mounts, to))
                 });
                 if let Some(displaced) = saved.await? {
-                    self.report_set_aside(file, &displaced);
+                    self.report_set_aside(file.source.as_ref(), &displaced);
                 }
                 if let Some(missed) = self.on_records(file, MountedFile::find_missed_archive).await? {
-                    self.report_set_aside(file, &missed);
+                    self.report_set_aside(file.source.as_ref(), &missed);
                 }
             }
         }
@@ -174,7 +175,7 @@ impl Engine {
         let found = self.on_records(file, MountedFile::check_archive).await?;
         match &found {
             Archive::Absent => {}
-            Archive::SetAside(path) => self.report_set_aside(file, path),
+            Archive::SetAside(path) => self.report_set_aside(file.source.as_ref(), path),
             Archive::Matching(path) => {
                 self.long_call(docker, |docker| archive::upload(docker, file, path)).await?;
                 self.sync_layers().await?;
@@ -185,11 +186,35 @@ impl Engine {
         if let Archive::Matching(path) = found {
             tracing::info!(?path, file.source, "deletes a saved journal; the next container has it");
             self.on_records(file, MountedFile::remove_archive).await?;
-        } else if let Some(path) = self.on_records(file, MountedFile::find_foreign_archive).await? {
+        } else {
             // The search follows the record, so that `save_journal` reports each archive that comes too late for it.
-            self.report_set_aside(file, &path);
+            self.report_unused_journal(file.source.as_ref()).await?;
         }
         Ok(())
+    }
+
+    /// Warns if a database goes on without a journal that is saved here. The archive stays.
+    pub(crate) async fn report_unused_journal(&self, file: &Path) -> io::Result<()> {
+        if let Some(archive) = self.find_archive(file).await? {
+            self.report_set_aside(file, &archive);
+        }
+        Ok(())
+    }
+
+    /// True if a stopped container or an archive has writes that a file lacks.
+    async fn has_journal(&self, docker: &Docker, file: &Path) -> Result<bool, Error> {
+        let folder = self.dirs.journals();
+        let source = file.to_owned();
+        for mounted in blocking(move || MountedFile::list_at(&folder, &source)).await? {
+            self.save_journal(docker, &mounted).await?;
+        }
+        Ok(self.find_archive(file).await?.is_some())
+    }
+
+    async fn find_archive(&self, file: &Path) -> io::Result<Option<PathBuf>> {
+        let folder = self.dirs.journals();
+        let file = file.to_owned();
+        blocking(move || records::find_archive(&folder, &file)).await
     }
 
     /// Makes an upload survive a power cut, as far as the agent can open the engine's folder.
@@ -239,8 +264,26 @@ impl Engine {
         .await
     }
 
-    fn report_set_aside(&self, file: &MountedFile, archive: &Path) {
+    fn report_set_aside(&self, file: &Path, archive: &Path) {
         let archive = archive.display().to_string();
-        self.warnings.send(NodeEvent::JournalSetAside { file: file.source.clone(), archive });
+        self.warnings.send(NodeEvent::JournalSetAside { file: file.display().to_string(), archive });
+    }
+}
+
+impl Drivers {
+    /// Checks that a move of a root leaves no journal of a database behind. Its containers must have stopped.
+    ///
+    /// # Errors
+    /// It would, or the engine does not answer.
+    pub async fn check_journal(&self, root: &Path) -> Result<(), MoveFailure> {
+        let engine = &self.shared.engine;
+        let (docker, _) = engine.connect_for_copy().await?;
+        match engine.has_journal(&docker, root).await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(MoveFailure::Permanent(format!(
+                "{root:?} would lose the rows in SQLite's journal; mount a folder with it, not the file"
+            ))),
+            Err(error) => Err(MoveFailure::Transient(format!("cannot read the journal of {root:?}: {}", text(&error)))),
+        }
     }
 }

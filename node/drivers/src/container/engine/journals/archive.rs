@@ -59,6 +59,17 @@ pub(super) fn download(docker: &Docker, file: &MountedFile, mounts: &[MountPoint
     write_archive(to, |archive| copy_files(export, archive, |path| paths.iter().any(|wanted| wanted == path)))
 }
 
+/// False if each journal in an archive is finished. Some modes of SQLite keep such a one, empty or with zeros first.
+pub(super) fn has_writes(archive: &Path) -> io::Result<bool> {
+    for entry in tar::Archive::new(File::open(archive)?).entries()? {
+        let mut first = [0];
+        if entry?.read(&mut first)? == 1 && first != [0] {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn write_archive(to: &Path, fill: impl FnOnce(&mut tar::Builder<File>) -> io::Result<bool>) -> io::Result<bool> {
     let mut archive = tar::Builder::new(create_private(to)?);
     let has_files = fill(&mut archive)?;

@@ -120,6 +120,28 @@ fn remove_durably(folder: &Path, name: &str) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
+/// Finds a saved journal with writes for a file as that is now, whichever replica or target has had it.
+pub(super) fn find_archive(folder: &Path, file: &Path) -> io::Result<Option<PathBuf>> {
+    let file = fs::metadata(file)?;
+    for name in list_names(folder)?.iter().filter(|name| name.ends_with(".saved")) {
+        let archive = folder.join(name).with_extension("tar");
+        if matches!(record::read::<FileState>(folder, name), Ok(Some(saved)) if saved.matches(&file))
+            && archive.exists()
+            && super::archive::has_writes(&archive)?
+        {
+            return Ok(Some(archive));
+        }
+    }
+    Ok(None)
+}
+
+/// Lists the containers' mounts of a file. A damaged record fails only its own replica, which reports it.
+fn list_mounts_of(folder: &Path, id: FileId) -> io::Result<Vec<MountedFile>> {
+    let names = list_names(folder)?.into_iter().filter(|name| name.ends_with(".mounted"));
+    let files = names.filter_map(|name| record::read::<MountedFile>(folder, &name).ok()?);
+    Ok(files.filter(|file| file.id == id).collect())
+}
+
 impl MountedFile {
     /// Describes a mount, if the agent sees a file at its source that is a database or may become one.
     pub(super) fn find(owner: &str, container: &str, source: String, target: String) -> Option<Self> {
@@ -149,6 +171,11 @@ impl MountedFile {
             }
         }
         Ok(files)
+    }
+
+    /// The mounts of the file at this path, in all containers.
+    pub(super) fn list_at(folder: &Path, source: &Path) -> io::Result<Vec<Self>> {
+        list_mounts_of(folder, FileId::of(&fs::metadata(source)?))
     }
 
     fn name(&self, ending: &str) -> String {
@@ -235,20 +262,6 @@ impl MountedFile {
         self.set_aside(folder).map(Archive::SetAside)
     }
 
-    /// Finds a journal that the file has had under another replica or target. That replica may still need it.
-    pub(super) fn find_foreign_archive(&self, folder: &Path) -> io::Result<Option<PathBuf>> {
-        let file = fs::metadata(&self.source)?;
-        for name in list_names(folder)?.iter().filter(|name| name.ends_with(".saved")) {
-            let archive = folder.join(name).with_extension("tar");
-            if matches!(record::read::<FileState>(folder, name), Ok(Some(saved)) if saved.matches(&file))
-                && archive.exists()
-            {
-                return Ok(Some(archive));
-            }
-        }
-        Ok(None)
-    }
-
     /// Finds this mount's archive, if another replica has the file without it already, as after a service's rename.
     pub(super) fn find_missed_archive(&self, folder: &Path) -> io::Result<Option<PathBuf>> {
         let archive = folder.join(self.name("tar"));
@@ -256,14 +269,7 @@ impl MountedFile {
             return Ok(None);
         }
 
-        for name in list_names(folder)?.iter().filter(|name| name.ends_with(".mounted")) {
-            // A damaged record fails only its own replica, which reports it.
-            let Ok(Some(other)) = record::read::<Self>(folder, name) else { continue };
-            if other.id == self.id && other.owner != self.owner {
-                return Ok(Some(archive));
-            }
-        }
-        Ok(None)
+        Ok(list_mounts_of(folder, self.id)?.iter().any(|other| other.owner != self.owner).then_some(archive))
     }
 
     fn set_aside(&self, folder: &Path) -> io::Result<PathBuf> {
