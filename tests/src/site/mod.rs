@@ -25,6 +25,7 @@ use tempfile::TempDir;
 use crate::cluster::TIMEOUT;
 use crate::env::{dunlin, has_program, skip_test};
 use crate::hosts::{GATEWAY, check_all_have_engines};
+use crate::netns::run_checked;
 use crate::wait::until;
 
 /// The last octet of the laptop's address.
@@ -118,7 +119,7 @@ impl Site {
         let switch = self.switch.pid();
         let own = machine.pid();
         let link = format!("link add {port} netns {switch} type veth peer name eth0 address {mac} netns {own}");
-        crate::netns::run_checked("ip", &link.split(' ').collect::<Vec<_>>());
+        run_checked("ip", &link.split(' ').collect::<Vec<_>>());
         self.switch.sh(&format!("ip link set {port} up master br0"));
         let address = machine.address;
         machine.sh(&format!("ip address add {address}/24 dev eth0; ip link set eth0 up"));
@@ -239,6 +240,23 @@ impl Site {
     /// Ends every [`Self::drop_packets`] and [`Self::lose_packets`].
     pub fn heal(&self) {
         self.switch.sh("nft flush ruleset bridge");
+    }
+
+    /// Mounts a new disk with this file system on a host, until that goes down.
+    pub fn add_disk(&self, n: usize, folder: &str, file_system: &str, bytes: u64) {
+        let disk = tempfile::NamedTempFile::new_in(self.root.path()).expect("a disk");
+        disk.as_file().set_len(bytes).expect("a disk");
+        let path = disk.path().display().to_string();
+        run_checked(&format!("mkfs.{file_system}"), &[&path]);
+
+        let host = &self.hosts[n];
+        let attached = run_checked("losetup", &["--find", "--show", &path]);
+        let device = attached.trim();
+        run_checked("cp", &["-a", device, &host.path("/dev").display().to_string()]);
+        let mounted = host.run("mount", &["--mkdir", device, folder]);
+        // The kernel frees the device once its mount has gone.
+        run_checked("losetup", &["--detach", device]);
+        mounted.expect("a mount");
     }
 
     /// Cuts a host's power. Its peers get no last packet, and data that was not synced to its disk is lost.

@@ -1,10 +1,7 @@
 //! Measures with the twin's services how often copies interrupt calls, and how often a takeover loses rows.
 
-use std::fs::File;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dunlin_tests::cluster::text;
 use dunlin_tests::site::Init;
 
 use super::SHORT;
@@ -19,27 +16,6 @@ const CUTS_PER_SITE: u64 = 3;
 fn read_count(variable: &str, default: u64) -> u64 {
     let Ok(value) = std::env::var(variable) else { return default };
     value.parse().ok().filter(|count| *count > 0).unwrap_or_else(|| panic!("{variable} takes a whole number from 1"))
-}
-
-fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", text(&output.stderr));
-    text(&output.stdout).trim().to_owned()
-}
-
-/// Puts the project's folder on a new disk with this file system.
-fn mount_disk(side: &Side, file_system: &str) {
-    let disk = side.site.shared_folder().join("disk");
-    File::create(&disk).unwrap().set_len(4 << 30).unwrap();
-    run(Command::new(format!("mkfs.{file_system}")).arg(&disk));
-
-    let host = &side.site.hosts[0];
-    let device = run(Command::new("losetup").args(["--find", "--show"]).arg(&disk));
-    run(Command::new("cp").args(["-a", &device]).arg(host.path("/dev")));
-    let mounted = host.run("mount", &["--mkdir", &device, FOLDER]);
-    // The kernel frees the device once its mount has gone.
-    run(Command::new("losetup").args(["--detach", &device]));
-    mounted.unwrap();
 }
 
 /// Keeps a pace for some time. Returns the longest lag of the copy, because making no copy interrupts no call either.
@@ -70,7 +46,7 @@ fn copies_under_load_interrupt_no_call_on_ext4_xfs_and_btrfs() {
     let mut total = 0;
     for file_system in ["ext4", "xfs", "btrfs"] {
         let mut side = Side::start(project, Runner::Standby, Init::from_env());
-        mount_disk(&side, file_system);
+        side.site.add_disk(0, FOLDER, file_system, 4 << 30);
         Event::FirstStart.apply(&mut side);
 
         for (is_busy, pace) in [(false, "at 10 rows a second"), (true, "without a rest")] {

@@ -98,7 +98,7 @@ fn protect(host: &Machine) -> f64 {
 }
 
 /// Waits until the standby has saved its first points, which would disturb a measurement.
-fn wait_for_history(host: &Machine) {
+pub(crate) fn wait_for_history(host: &Machine) {
     wait_for_rows(host, "copies", |row| {
         sleep(Duration::from_millis(50));
         row["copy"]["history_ms"].is_u64()

@@ -19,6 +19,7 @@ mod ingress;
 mod logs;
 mod network;
 mod report;
+mod resume;
 mod stateless;
 mod takeover;
 mod viewers;
@@ -34,7 +35,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 29] = [
+const NAMES: [&str; 30] = [
     "deploy",
     "agent",
     "idle",
@@ -47,6 +48,7 @@ const NAMES: [&str; 29] = [
     "proxy",
     "routes",
     "copy",
+    "resume",
     "backup",
     "postgres",
     "drain",
@@ -148,6 +150,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("copy") && site::can_run("figures of first copies") {
         figures.extend(data::measure_first_copies(few));
+    }
+    if is_wanted("resume") && site::can_run("figures of resumed copies") {
+        figures.extend(resume::figures(few));
     }
     let with_servers: [(&str, MeasureWithImage); 3] =
         [("postgres", data::measure_postgres), ("drain", data::measure_drains), ("update", data::measure_updates)];
