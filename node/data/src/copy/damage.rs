@@ -41,6 +41,11 @@ impl DamagedFile {
     }
 }
 
+/// SQLite maps this file, never syncs it, and rebuilds it from its log.
+fn is_sqlite_index(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(b"-shm")
+}
+
 pub(super) fn name_files(files: &[DamagedFile]) -> ChangedFiles {
     let mut names = ChangedFiles::default();
     for file in files {
@@ -114,6 +119,7 @@ impl FirstCut {
                 if let Some(open) = open.take()
                     && let Some(offset) = open.difference
                     && open.has_time(attributes.modified)
+                    && !is_sqlite_index(&open.path)
                     && self.suspects.len() < MAX_DAMAGED
                 {
                     self.suspects.insert(open.path, offset);
@@ -125,7 +131,12 @@ impl FirstCut {
     }
 
     /// The suspects that no recent write explains. If a point contradicts the copy, the cut repairs that instead.
-    fn list_damaged(self, root: &CopiedRoot, copy: &GroupCopy) -> Result<Vec<DamagedFile>, CopyError> {
+    fn list_damaged(
+        self,
+        root: &CopiedRoot,
+        copy: &GroupCopy,
+        may_have_booted: bool,
+    ) -> Result<Vec<DamagedFile>, CopyError> {
         let mut damaged = Vec::new();
         if self.suspects.is_empty() {
             return Ok(damaged);
@@ -147,7 +158,12 @@ impl FirstCut {
         let last_cut = UNIX_EPOCH + Duration::from_millis(copy.cut().map_or(0, |cut| cut.at.0));
         for path in self.suspects.keys() {
             let has_rested = staging.find(path)?.is_some_and(|file| changed_at(&file) + WRITEBACK < last_cut);
-            if verdicts.get(path).copied().unwrap_or(has_rested) {
+            let is_damaged = match verdicts.get(path) {
+                Some(false) => false,
+                Some(true) if may_have_booted => true,
+                Some(true) | None => has_rested,
+            };
+            if is_damaged {
                 damaged.push(DamagedFile { root: root.name.clone(), path: path.as_path().into() });
             }
         }
@@ -176,7 +192,7 @@ impl GroupCopy {
                 _ => held.lineage != root.lineage,
             };
             follows_boot |= may_have_booted && cut.replaces_files;
-            damaged.extend(cut.list_damaged(root, self)?);
+            damaged.extend(cut.list_damaged(root, self, may_have_booted)?);
         }
         lock(&self.deletions).demand_precaution(follows_boot, damaged, &lock(&self.ledger))
     }

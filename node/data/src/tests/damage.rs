@@ -131,7 +131,7 @@ fn point_tells_damage_of_the_home_from_damage_of_the_copy() {
     assert!(!send_cut(&mut hosts, "first", None).unwrap());
 
     damage(&hosts.path("original/photo"), 7);
-    send_cut(&mut hosts, "first", None).unwrap();
+    send_cut(&mut hosts, "second", None).unwrap();
     assert_eq!(list_damaged(&hosts), ["data/photo"]);
 }
 
@@ -140,6 +140,20 @@ fn file_that_was_written_just_before_the_last_cut_is_no_damage() {
     let (mut hosts, _) = start();
     damage(&hosts.path("original/photo"), 7);
     assert!(!send_cut(&mut hosts, "first", None).unwrap());
+}
+
+#[test]
+fn mapped_file_that_changes_between_two_streams_is_no_damage() {
+    for (name, home_boot) in [("tc.log", "first"), ("rows-shm", "second")] {
+        let (mut hosts, _) = start();
+        write_noise(&hosts, name, 100_000);
+        send_cut(&mut hosts, "first", None).unwrap();
+        hosts.group_copy.save_point(PointKind::Hourly).unwrap();
+
+        damage(&hosts.path("original").join(name), 7);
+        send_cut(&mut hosts, home_boot, None).unwrap();
+        assert_eq!(list_damaged(&hosts), [""; 0]);
+    }
 }
 
 #[test]

@@ -90,9 +90,6 @@ impl Drivers {
     ) -> Result<(), MoveFailure> {
         let (_, info) = self.shared.engine.connect_for_copy().await?;
         if let Some((name, path)) = self.find_data(&[name.clone()].into(), true).await?.pop() {
-            if let Err(error) = self.shared.engine.report_unused_journal(&path).await {
-                tracing::warn!(%name, %error, "cannot tell whether the journal of a database has stayed behind");
-            }
             let copy = Arc::clone(copy);
             let dirs = self.shared.engine.dirs.clone();
             let release = move || {
