@@ -146,7 +146,7 @@ impl Node {
             Request::RemoveNode { node, ack, timeout } => self.remove_member(id, node, policy(ack, timeout), now, wall),
             Request::Order { node, edit, ack, timeout } => {
                 let (batch, warnings) = self.edit_orders(node, &edit, wall)?;
-                self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
+                self.write(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::SetVolumeHome { volume, node, stack, ack, timeout } => {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;

@@ -77,7 +77,10 @@ impl Node {
         // decoded.
         let is_known = held.iter().all(|record| self.config.wire.coverage(record) == Coverage::Whole);
         let value = (orders != *NodeOrders::none() || !is_known).then(|| codec::encode(&orders));
-        batch.push((register, value));
+        // A repeated drain also rewrites the orders of failed moves, whose fields no version checks.
+        let edited = Batch::from([(register, value)]);
+        self.snapshot().may_edit(&edited)?;
+        batch.extend(edited);
         Ok((batch, warnings))
     }
 
