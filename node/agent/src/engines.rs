@@ -33,7 +33,10 @@ fn judge_limits(unenforced: &[Limit]) -> CheckRow {
         return row(Verdict::Ok, "the engine enforces memory and CPU limits".to_owned(), "");
     }
     let kinds: Vec<String> = unenforced.iter().map(ToString::to_string).collect();
-    let seen = format!("{} limits are not enforced: the engine lacks the cgroup controller", kinds.join(" and "));
+    let mut seen = format!("{} limits are not enforced: the engine lacks the cgroup controller", kinds.join(" and "));
+    if unenforced.contains(&Limit::Cpu) {
+        seen += ", so a copy has to freeze containers that never stop writing";
+    }
     let remedy = if unenforced.contains(&Limit::Memory) {
         "boot with cgroup_enable=memory (Raspberry Pi OS: /boot/firmware/cmdline.txt); rootless: use cgroup v2"
     } else {

@@ -117,7 +117,9 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     for old in view.copies.old_data.values().filter(|old| old.members.contains_key(volume)) {
         let node = home_name(view, old.node);
         notes.extend(old.error.iter().map(|error| format!("{node} cannot put its old data away: {error}")));
-        if old.is_released && old.overrun == Overrun::Absent {
+        if old.is_damage {
+            notes.push(format!("{node} keeps the earlier bytes of files that may be damaged; see `dunlin problems`"));
+        } else if old.is_released && old.overrun == Overrun::Absent {
             notes.push(format!("{node} keeps its data from before a takeover, with no sign of a lost write; see `dunlin volume history {volume}`"));
         } else if old.is_released {
             notes.push(format!("{node} keeps writes that the data may lack; see `dunlin volume history {volume}`"));
@@ -149,8 +151,9 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         CopyState::Diverged(name) => {
             let home = home_name(view, group.home);
             let remedy =
-                format!("take that with `dunlin volume promote {name}`, or run `dunlin volume home {name} {home}`");
-            ("diverged", Some(format!("nothing starts, because {standby} has later data than {home}; {remedy}")))
+                format!("take the copy with `dunlin volume promote {name}`, or run `dunlin volume home {name} {home}`");
+            let cause = format!("it is missing on {home}, or older than its copy on {standby}");
+            ("diverged", Some(format!("nothing starts, because {cause}; undo a rename, or {remedy}")))
         }
     };
     notes.extend(note);

@@ -43,7 +43,7 @@ pub(super) enum Obstacle {
     NoWriteEvents(Unavailable),
     #[error("a check has found a write that the kernel did not report")]
     Distrusted,
-    #[error("its home watches no folder of it")]
+    #[error("it has only single files, or its home cannot watch folders")]
     Unwatched,
     #[error("the large file {0:?} is mapped for writing")]
     Mapped(PathBuf),

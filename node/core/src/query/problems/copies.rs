@@ -136,8 +136,9 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         CopyState::Diverged(name) => {
             let text = format!(
                 "is missing on {home}, or older than its copy on {standby}, so it is not copied and no further \
-                 container starts; return its whole group to that copy with `dunlin volume promote {name}`, or stop \
-                 its services and keep this with `dunlin volume home {name} {home}`"
+                 container starts; if it was renamed, rename it back; else return its whole group to that copy with \
+                 `dunlin volume promote {name}`, or stop its services and keep this with \
+                 `dunlin volume home {name} {home}`"
             );
             Some(row(ProblemReason::DataDiverged, name.to_string(), text, String::new()))
         }
