@@ -13,6 +13,7 @@ mod power;
 mod remedies;
 mod restores;
 mod resuming;
+mod single_files;
 mod spare_images;
 mod standby;
 mod support;

@@ -233,14 +233,18 @@ impl LoggedCut {
         })
     }
 
-    /// Reads all data of these roots, and lists the entries that were changed, added or removed since the cut. A root
-    /// without a place counts as empty.
+    /// Reads all data of these roots, and adds to `changes` the entries that were changed, added or removed since the
+    /// cut. A root without a place counts as empty.
     ///
     /// # Errors
     /// The data cannot be read.
-    pub fn compare(self, roots: &[VolumeName], places: &[(VolumeName, PathBuf)]) -> Result<ChangedFiles, CopyError> {
+    pub fn compare(
+        self,
+        roots: &[VolumeName],
+        places: &[(VolumeName, PathBuf)],
+        mut changes: ChangedFiles,
+    ) -> Result<ChangedFiles, CopyError> {
         let mut by_root: BTreeMap<VolumeName, Digests> = self.roots.into_keys().zip(self.digests).collect();
-        let mut changes = ChangedFiles::default();
         for name in roots {
             let mut unseen = by_root.remove(name).unwrap_or_default();
             let mut add = |path: &Path| {

@@ -4,7 +4,7 @@ use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Site, can_run};
 use dunlin_tests::wait::until;
 
-use super::support::{IDLE, host_of, inside, run, stop, until_shown, wait_for_writes};
+use super::support::{IDLE, host_of, inside, run, stop, until_shown};
 
 #[test]
 fn image_volume_and_changed_file_survive_everything_that_compose_survives() {
@@ -68,52 +68,4 @@ volumes: {{data: {{}}}}"
 
     run(&site.hosts[0], "/root", &["rm", "shop", "--volumes"]).unwrap();
     assert_eq!(site.hosts[home].sh("docker volume ls --quiet").trim(), "");
-}
-
-#[test]
-#[ignore = "nightly: takes a minute"]
-fn journal_beside_a_single_file_survives_power_cuts_and_is_named_as_a_risk() {
-    if !can_run("journal_beside_a_single_file_survives_power_cuts_and_is_named_as_a_risk") {
-        return;
-    }
-    let mut site = Site::start(2);
-    let home = &site.hosts[0];
-    // The file is too large to ship, so only its node reads the header.
-    home.write("/root/shop/rows", "SQLite format 3\0".repeat(10_000));
-    home.write(
-        "/root/shop/compose.yaml",
-        format!("services:\n  db: {{image: busybox, {IDLE}, volumes: ['./rows:/app/rows']}}"),
-    );
-    let remedy = "mount a folder with rows at /app";
-    let said = run(home, "/root/shop", &["deploy", "--wait"]).unwrap();
-    assert!(said.contains(remedy), "{said}");
-
-    wait_for_writes(home, "/root/shop/rows");
-    until_shown(home, &["whatif", "--lose-any"], remedy);
-    until_shown(&site.hosts[1], &["whatif", "--lose", "node=h1"], remedy);
-    until_shown(&site.hosts[1], &["whatif", "--drain", "node=h1"], remedy);
-
-    inside(home, "shop/db", "echo committed >/app/rows-wal");
-    home.sh("sync -f /");
-    // The second cut finds the journal as the agent has written it.
-    for cut in 1..=2 {
-        site.cut_power(0);
-        site.boot(0);
-        assert_eq!(inside(&site.hosts[0], "shop/db", "cat /app/rows-wal || true"), "committed", "after cut {cut}");
-    }
-
-    let home = &site.hosts[0];
-    let refusal = run(home, "/root", &["volume", "move", "/root/shop/rows", "h2"]).unwrap_err();
-    assert!(refusal.contains("would lose the rows in SQLite's journal"), "{refusal}");
-    assert_eq!(inside(home, "shop/db", "cat /app/rows-wal || true"), "committed");
-
-    inside(home, "shop/db", "true >/app/rows-wal");
-    home.sh("dunlin volume move /root/shop/rows h2");
-    inside(home, "shop/db", "echo committed >/app/rows-wal");
-    wait_for_writes(home, "/root/shop/rows");
-    site.hosts[1].sh("sync -f /");
-    site.cut_power(1);
-    until("the promotion", TIMEOUT, || run(&site.hosts[0], "/root", &["volume", "promote", "/root/shop/rows"]));
-    site.boot(1);
-    until_shown(&site.hosts[1], &["events"], "may lack the writes in /var/lib/dunlin/journals/");
 }

@@ -18,7 +18,7 @@ fn connect(hosts: &mut Hosts) -> Sender {
 fn compare(hosts: &Hosts) -> Option<ChangedFiles> {
     let cut = LoggedCut::read(&hosts.path("manifests/1"))?;
     let places = [(VolumeName("data".into()), hosts.path("original"))];
-    Some(cut.compare(&[VolumeName("data".into())], &places).unwrap())
+    Some(cut.compare(&[VolumeName("data".into())], &places, ChangedFiles::default()).unwrap())
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn files_of_a_root_whose_disk_is_not_mounted_count_as_changed() {
     make_cut(&mut connect(&mut hosts));
 
     let cut = LoggedCut::read(&hosts.path("manifests/1")).unwrap();
-    assert_eq!(cut.compare(&[VolumeName("data".into())], &[]).unwrap().first, ["data/rows"]);
+    assert_eq!(cut.compare(&[VolumeName("data".into())], &[], ChangedFiles::default()).unwrap().first, ["data/rows"]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use dunlin_core::query::{self, MoveProgress};
 use dunlin_data::{CopyError, Progress, Sender, old_copy};
 use dunlin_drivers::{RenamedData, on_thread};
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId};
+use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointId, VolumeName};
 use tokio::sync::oneshot;
 
 use super::peers::FETCH_IMAGES;
@@ -159,6 +159,20 @@ impl Attempt {
         self.copier.pursue_in_turn(transfer.group, goal, &turn).await.map(|_| MoveOutcome::Sealed(None))
     }
 
+    /// Checks that nothing writes to these roots, and that they have all rows of the services' databases.
+    async fn check_stopped(&self, roots: &BTreeSet<VolumeName>) -> Result<(), MoveFailure> {
+        let drivers = &self.copier.drivers;
+        for (name, place) in drivers.find_data(roots, true).await? {
+            let is_mounted = move |agent: &mut Agent| agent.node.view().services_mounting(&name).next().is_some();
+            if drivers.find_journal(&place).await?.is_some() && self.copier.ask(is_mounted).await? {
+                return Err(MoveFailure::Permanent(format!(
+                    "{place:?} would lose the rows in SQLite's journal; mount a folder with it, not the file"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns once the target has sealed its copy.
     async fn send(
         &self,
@@ -209,9 +223,7 @@ impl Attempt {
         let steer = async {
             if has_caught_up.await.is_ok() {
                 self.await_stop(finishing).await?;
-                for (_, place) in drivers.find_data(&names(), true).await? {
-                    drivers.check_journal(&place).await?;
-                }
+                self.check_stopped(&names()).await?;
                 let _has_failed_already = finish.send(());
             }
             std::future::pending().await

@@ -7,7 +7,7 @@ use dunlin_core::data::copies::Goal;
 use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{GroupId, Receipt, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, GroupId, Overrun, Receipt, VolumeName};
 
 use super::Copier;
 use super::slots::list_groups_in;
@@ -60,13 +60,23 @@ impl Copier {
     ) -> Result<Option<Comparison>, MoveFailure> {
         let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
         let manifest = self.locate_manifest(group);
+        let mut journals = Vec::new();
+        for (_, place) in &places {
+            journals.extend(self.drivers.find_journal(place).await?);
+        }
+
         let compare = move || {
             let Some(cut) = LoggedCut::read(&manifest) else { return Ok(None) };
-            let overrun = cut.measure_overrun(&places, receipt)?;
+            // The rows in the journal of a single file can be of any age.
+            let overrun = if journals.is_empty() { cut.measure_overrun(&places, receipt)? } else { Overrun::Unknown };
+            let mut changes = ChangedFiles::default();
+            for archive in journals {
+                changes.add(&archive.to_string_lossy());
+            }
             Ok(Some(Comparison {
                 cut: cut.id,
                 roots: cut.roots.clone(),
-                changes: cut.compare(&names, &places)?,
+                changes: cut.compare(&names, &places, changes)?,
                 overrun,
             }))
         };

@@ -94,6 +94,14 @@ impl Copier {
 
             let sizes = self.fetch_sizes(&restore).await?;
             let present = self.drivers.find_data(&restore.roots.into_iter().collect(), false).await?;
+            for (name, place) in &present {
+                if self.drivers.keeps_rows_in_journal(place).await? {
+                    return Err(MoveFailure::Permanent(format!(
+                        "no point has the rows in SQLite's journal of {name}, because it is mounted as a single file"
+                    )));
+                }
+            }
+
             let add = move |holder: &GroupCopy| {
                 for copy in copies {
                     needed.add_copy(&copy.staging, sizes.get(&copy.name).copied().unwrap_or(0))?;

@@ -15,6 +15,7 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerSummary, MountPoint};
 use dunlin_core::contract::{MoveFailure, NodeEvent, StartFailure, StartSpec};
+use dunlin_core::data::deploy::SQLITE;
 use dunlin_core::view::mounts::is_within;
 use dunlin_gossip::model::{ContainerOption, MountSource, ReplicaKey, Slot};
 use records::{Archive, MountedFile};
@@ -26,6 +27,10 @@ use crate::blocking::blocking;
 use crate::container::calls::{CALL_TIMEOUT, call, status, text};
 use crate::container::guard::kill_now;
 use crate::container::report::{PATH_TIMEOUT, label, list_written_paths};
+use crate::paths::read_head;
+
+/// The place in SQLite's header that is 2 in WAL mode.
+const WRITE_VERSION: usize = 18;
 
 /// Names the containers that hand a journal on to each other. Each run of a scheduled job follows the one before.
 fn name_owner(replica: &ReplicaKey) -> String {
@@ -134,10 +139,10 @@ impl Engine {
                         .save_archive(folder, |to| archive::download(&docker, file, &mounts, to))
                 });
                 if let Some(displaced) = saved.await? {
-                    self.report_set_aside(file.source.as_ref(), &displaced);
+                    self.report_set_aside(file, &displaced);
                 }
                 if let Some(missed) = self.on_records(file, MountedFile::find_missed_archive).await? {
-                    self.report_set_aside(file.source.as_ref(), &missed);
+                    self.report_set_aside(file, &missed);
                 }
             }
         }
@@ -175,7 +180,7 @@ impl Engine {
         let found = self.on_records(file, MountedFile::check_archive).await?;
         match &found {
             Archive::Absent => {}
-            Archive::SetAside(path) => self.report_set_aside(file.source.as_ref(), path),
+            Archive::SetAside(path) => self.report_set_aside(file, path),
             Archive::Matching(path) => {
                 self.long_call(docker, |docker| archive::upload(docker, file, path)).await?;
                 self.sync_layers().await?;
@@ -186,29 +191,17 @@ impl Engine {
         if let Archive::Matching(path) = found {
             tracing::info!(?path, file.source, "deletes a saved journal; the next container has it");
             self.on_records(file, MountedFile::remove_archive).await?;
-        } else {
+        } else if let Some(path) = self.find_archive(file.source.as_ref()).await? {
             // The search follows the record, so that `save_journal` reports each archive that comes too late for it.
-            self.report_unused_journal(file.source.as_ref()).await?;
+            self.report_set_aside(file, &path);
         }
         Ok(())
     }
 
-    /// Warns if a database goes on without a journal that is saved here. The archive stays.
-    pub(crate) async fn report_unused_journal(&self, file: &Path) -> io::Result<()> {
-        if let Some(archive) = self.find_archive(file).await? {
-            self.report_set_aside(file, &archive);
-        }
-        Ok(())
-    }
-
-    /// True if a stopped container or an archive has writes that a file lacks.
-    async fn has_journal(&self, docker: &Docker, file: &Path) -> Result<bool, Error> {
+    async fn list_mounts_of(&self, file: &Path) -> io::Result<Vec<MountedFile>> {
         let folder = self.dirs.journals();
-        let source = file.to_owned();
-        for mounted in blocking(move || MountedFile::list_at(&folder, &source)).await? {
-            self.save_journal(docker, &mounted).await?;
-        }
-        Ok(self.find_archive(file).await?.is_some())
+        let file = file.to_owned();
+        blocking(move || MountedFile::list_at(&folder, &file)).await
     }
 
     async fn find_archive(&self, file: &Path) -> io::Result<Option<PathBuf>> {
@@ -264,26 +257,46 @@ impl Engine {
         .await
     }
 
-    fn report_set_aside(&self, file: &Path, archive: &Path) {
+    fn report_set_aside(&self, file: &MountedFile, archive: &Path) {
         let archive = archive.display().to_string();
-        self.warnings.send(NodeEvent::JournalSetAside { file: file.display().to_string(), archive });
+        self.warnings.send(NodeEvent::JournalSetAside { file: file.source.clone(), archive });
     }
 }
 
+fn blame_journal(root: &Path, error: &Error) -> MoveFailure {
+    MoveFailure::Transient(format!("cannot read the journal of {root:?}: {}", text(error)))
+}
+
 impl Drivers {
-    /// Checks that a move of a root leaves no journal of a database behind. Its containers must have stopped.
+    /// The archive with the writes that a root lacks, if it is such a database. Its containers must have stopped.
     ///
     /// # Errors
-    /// It would, or the engine does not answer.
-    pub async fn check_journal(&self, root: &Path) -> Result<(), MoveFailure> {
+    /// The engine does not answer, or the archive cannot be made.
+    pub async fn find_journal(&self, root: &Path) -> Result<Option<PathBuf>, MoveFailure> {
         let engine = &self.shared.engine;
         let (docker, _) = engine.connect_for_copy().await?;
-        match engine.has_journal(&docker, root).await {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(MoveFailure::Permanent(format!(
-                "{root:?} would lose the rows in SQLite's journal; mount a folder with it, not the file"
-            ))),
-            Err(error) => Err(MoveFailure::Transient(format!("cannot read the journal of {root:?}: {}", text(&error)))),
-        }
+        let found = async {
+            for mounted in engine.list_mounts_of(root).await? {
+                engine.save_journal(&docker, &mounted).await?;
+            }
+            Ok(engine.find_archive(root).await?)
+        };
+        found.await.map_err(|error| blame_journal(root, &error))
+    }
+
+    /// True if a root is a database whose committed rows can wait in a container or an archive, and so miss a copy.
+    ///
+    /// # Errors
+    /// The root or the records of journals cannot be read.
+    pub async fn keeps_rows_in_journal(&self, root: &Path) -> Result<bool, MoveFailure> {
+        let engine = &self.shared.engine;
+        let file = root.to_owned();
+        let judged = async {
+            let head = blocking(move || read_head(&file)).await?;
+            let is_in_wal_mode = head.starts_with(SQLITE) && head.get(WRITE_VERSION) == Some(&2);
+            Ok(is_in_wal_mode
+                && (!engine.list_mounts_of(root).await?.is_empty() || engine.find_archive(root).await?.is_some()))
+        };
+        judged.await.map_err(|error| blame_journal(root, &error))
     }
 }
