@@ -147,9 +147,9 @@ impl Sender {
                 for (path, _) in source.index.find(&self.reopened) {
                     source.add_hint(path, Hint::Touched);
                 }
-            }
-            if walks {
-                distribute(None, &mut self.sources);
+                if walks {
+                    source.add_hint(PathBuf::new(), Hint::Tree);
+                }
             }
             if !self.run_round(Pace::Held(deadline), uses_clones)? {
                 return Ok(None);

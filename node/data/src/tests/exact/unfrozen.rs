@@ -109,12 +109,12 @@ fn assert_right_cuts(test: &str, kinds: &[&str], proof: Proof, setting: Setting,
     });
 }
 
-fn assert_wrong_cut(test: &str, kind: &str, proof: Proof, omission: Omission) {
+fn assert_wrong_cut(test: &str, kind: &str, proof: Proof, setting: Setting, omission: Omission) {
     with_file_system(test, kind, |hosts| {
-        let run = |_| run_stream(hosts, proof, Setting::Plain, CUTS_PER_STREAM, Some(omission));
+        let run = |_| run_stream(hosts, proof, setting, CUTS_PER_STREAM, Some(omission));
         let mut results = (0..CONTROL_STREAMS).map(run).enumerate();
         let (stream, wrong) = results.find(|(_, result)| result.is_err()).expect("a wrong cut");
-        println!("{proof:?} without {omission:?}: {wrong:?} in stream {stream}");
+        println!("{proof:?} with {setting:?}, without {omission:?}: {wrong:?} in stream {stream}");
     });
 }
 
@@ -162,12 +162,15 @@ fn hundred_thousand_cuts_that_walk_are_states_that_existed() {
 #[test]
 #[ignore = "is a control of the long models"]
 fn cut_without_a_second_look_is_wrong() {
-    assert_wrong_cut("cut_without_a_second_look_is_wrong", "ext4", Proof::Gap, Omission::SecondLook);
-    assert_wrong_cut("cut_without_a_second_look_is_wrong", "btrfs", Proof::Rest, Omission::SecondLook);
+    let test = "cut_without_a_second_look_is_wrong";
+    assert_wrong_cut(test, "ext4", Proof::Gap, Setting::Plain, Omission::SecondLook);
+    for setting in [Setting::Plain, Setting::Walking] {
+        assert_wrong_cut(test, "btrfs", Proof::Rest, setting, Omission::SecondLook);
+    }
 }
 
 #[test]
 #[ignore = "is a control of the long models"]
 fn cut_that_compares_no_mappings_is_wrong() {
-    assert_wrong_cut("cut_that_compares_no_mappings_is_wrong", "ext4", Proof::Gap, Omission::Mappings);
+    assert_wrong_cut("cut_that_compares_no_mappings_is_wrong", "ext4", Proof::Gap, Setting::Plain, Omission::Mappings);
 }
