@@ -1,5 +1,7 @@
 //! Keeps the [marks](crate::root) of the originals in step with the cuts.
 
+use std::collections::BTreeSet;
+
 use dunlin_gossip::model::Mark;
 
 use super::Sender;
@@ -35,11 +37,7 @@ impl Sender {
     /// Marks the originals before the receiver has the cut. So a home that returns with an earlier mark has lost data.
     pub(super) fn write_marks(&mut self) -> Result<(), CopyError> {
         self.check_marks()?;
-        let changed = std::mem::take(&mut self.changed_roots);
-        // A root that is a file may have no mark. Only that of a folder on its disk would show a snapshot's return.
-        let unmarked = changed.iter().map(|number| &self.sources[*number]).filter(|source| source.lineage.is_none());
-        let changed_disks: Vec<u64> = unmarked.map(Source::find_disk).collect::<Result<_, _>>()?;
-
+        let to_mark = self.take_roots_to_mark()?;
         for source in &mut self.sources {
             let Some(lineage) = &source.lineage else { continue };
             // If the agent's disk takes no writes, the root is marked itself.
@@ -47,8 +45,7 @@ impl Sender {
             // An agent that stops cancels its streams, and then writes the marks that are owed.
             self.progress.advance(0)?;
 
-            if !changed.contains(&source.number)
-                && !changed_disks.contains(&source.find_disk()?)
+            if !to_mark.contains(&source.number)
                 && let Some((owed, present)) = owed.as_ref().zip(source.check_mark()?)
                 && owed.record(&source.path, &present, self.number).is_ok()
             {
@@ -59,6 +56,28 @@ impl Sender {
             }
         }
         Ok(())
+    }
+
+    /// The changed roots, and one marked root on the disk of each changed file that has no mark of its own.
+    ///
+    /// Only that mark would show that the disk has returned to a snapshot. One suffices, because the receiver then
+    /// refuses the whole group. It goes to the root that has changed last, so that idle folders stay untouched.
+    fn take_roots_to_mark(&mut self) -> Result<BTreeSet<usize>, CopyError> {
+        let changed = std::mem::take(&mut self.changed_roots);
+        let (marked, unmarked): (Vec<_>, Vec<_>) = self.sources.iter().partition(|source| source.lineage.is_some());
+        let mut to_mark = changed.clone();
+        for file in unmarked.iter().filter(|file| changed.contains(&file.number)) {
+            let disk = file.find_disk()?;
+            let mut neighbours = Vec::new();
+            for source in &marked {
+                if source.find_disk()? == disk {
+                    neighbours.push(source);
+                }
+            }
+            let busiest = neighbours.iter().max_by_key(|source| (changed.contains(&source.number), source.mark_number));
+            to_mark.extend(busiest.map(|source| source.number));
+        }
+        Ok(to_mark)
     }
 
     /// Fails if this stream has been replaced, the one before has made a last cut since the offer, or a root has gone

@@ -71,3 +71,28 @@ fn idle_folder_gets_the_mark_of_a_single_file_that_changes_on_its_disk() {
     add_and_cut(&hosts, &mut sender, "original2");
     assert_eq!(find_mark(&hosts.path("original")).unwrap().number, 2);
 }
+
+#[test]
+fn idle_folder_is_untouched_if_a_busier_one_can_take_the_mark_of_a_single_file() {
+    if lacks_root("idle_folder_is_untouched_if_a_busier_one_can_take_the_mark_of_a_single_file") {
+        return;
+    }
+    for (busy, idle) in [("original", "original3"), ("original3", "original")] {
+        let mut hosts = Hosts::new();
+        hosts.suffixes = &["", "2", "3"];
+        fs::write(hosts.path("original2"), "").unwrap();
+        fs::create_dir(hosts.path("original3")).unwrap();
+        hosts.branch_off(1);
+        let mut sender = hosts.connect();
+        make_cut(&mut sender);
+        let read_marks = || [busy, idle].map(|folder| find_mark(&hosts.path(folder)).unwrap().number);
+
+        fs::write(hosts.path(&format!("{busy}/a")), "row").unwrap();
+        add_and_cut(&hosts, &mut sender, "original2");
+        assert_eq!(read_marks(), [2, 1], "the busy folder changes with the file");
+
+        fs::write(hosts.path("original2"), "two rows").unwrap();
+        make_cut(&mut sender);
+        assert_eq!(read_marks(), [3, 1], "the file changes alone");
+    }
+}
