@@ -76,10 +76,10 @@ fn mariadb_with_failover_loses_no_row_in_nine_of_ten_power_cuts() {
         Event::FirstStart.apply(&mut side);
 
         for cut in first..cuts.min(first + CUTS_PER_SITE) {
+            side.wait_for_protection();
             // The cut falls at another moment between two rows, and between two copies, each time.
             std::thread::sleep(Duration::from_millis(4_000 + 637 * cut % 1_000));
             cut_power_and_boot(&mut side);
-            side.wait_for_protection();
             let seen = side.reports.take_observations();
             let list_values = |aspect: &str| Vec::from_iter(&seen[&(MARIADB.name.to_owned(), aspect.to_owned())]);
             assert_eq!(list_values("check"), ["OK"]);
