@@ -8,11 +8,15 @@ install_from_debian() { DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-
 install_tools() {
   export DUNLIN_RESOLVED=$PWD/target/systemd-resolved DUNLIN_NEW_ENGINE=$PWD/target/new-engine
   export DUNLIN_APPS_IMAGE=$PWD/target/debian-apps.tar DUNLIN_BLOG_IMAGE=$PWD/target/debian-blog.tar
+  export DUNLIN_MARIADB_IMAGE=$PWD/target/debian-mariadb.tar
   .ci/tools
   .ci/new-engine "$DUNLIN_NEW_ENGINE"
 }
 
-make_images() { .ci/debian-apps "$DUNLIN_APPS_IMAGE" && .ci/debian-apps "$DUNLIN_BLOG_IMAGE" blog; }
+make_images() {
+  .ci/debian-apps "$DUNLIN_APPS_IMAGE" && .ci/debian-apps "$DUNLIN_BLOG_IMAGE" blog &&
+    .ci/debian-apps "$DUNLIN_MARIADB_IMAGE" mariadb
+}
 
 # Tells the tests about real Compose files, traces and latencies: those of DUNLIN_DATA, or those next to the checkout.
 find_data() {

@@ -50,8 +50,6 @@ test_on_hosts() {
 # The tests run one at a time, because a takeover loses more on a machine that another test keeps busy.
 test_twin() { # filter...
   prepare_hosts
-  export DUNLIN_MARIADB_IMAGE=$PWD/target/debian-mariadb.tar
-  .ci/debian-apps "$DUNLIN_MARIADB_IMAGE" mariadb
   RUST_TEST_THREADS=1 test_on_hosts --ignored --nocapture "$@"
 }
 
@@ -59,6 +57,12 @@ test_upgrade_from() { # commit
   previous=$(.ci/previous "$1")
   choose_binary
   run_tool upgrade "$previous" "$DUNLIN_BINARY"
+}
+
+test_fleet() { # option...
+  install_from_debian bind9-dnsutils iproute2
+  choose_binary
+  run_tool fleet 200 "$@"
 }
 
 # Gives each scenario in turn a batch of seeds, until the time is up. A violation ends only its batch.
@@ -132,7 +136,15 @@ step_data() {
   install_from_conda rclone
   install_from_conda minio minio-server
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" \
-    --skip storage::versions:: --skip storage::corpus:: --skip storage::brokers:: --skip storage::twin::
+    --skip storage::versions:: --skip storage::corpus:: --skip storage::brokers:: --skip storage::twin:: \
+    --skip storage::move_in::
+}
+
+# Projects move in from a running Docker Compose, and out again; ten are from DUNLIN_DATA
+step_move-in() {
+  prepare_hosts
+  install_docker_compose
+  DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored storage::move_in::
 }
 
 # A project with real databases fares as under Docker Compose, with a standby and with failover
@@ -141,8 +153,11 @@ step_twin() {
   test_twin storage::twin:: --skip figures::
 }
 
-# Copies interrupt no call on ext4, XFS and Btrfs; MariaDB 11.8 keeps its rows in power cuts
-step_twin-figures() { test_twin storage::twin::figures::; }
+# Copies interrupt no call on ext4, XFS and Btrfs; the hosts need a CPU controller
+step_twin-calls() { test_twin storage::twin::figures::copies_under_load; }
+
+# MariaDB 11.8 keeps its rows in power cuts
+step_twin-power-cuts() { test_twin storage::twin::figures::mariadb; }
 
 # RabbitMQ and Mosquitto fail over with their messages
 step_brokers() {
@@ -180,7 +195,7 @@ step_other-tests() {
   prepare_hosts
   install_docker_compose
 
-  local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}")
+  local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}" age::aging_)
   test_on_hosts --ignored "${elsewhere[@]/#/--skip=}"
 }
 
@@ -235,6 +250,26 @@ step_endurance() {
   prepare_hosts
   run_tool figures 1 --only endurance
 }
+
+# Nothing grows on three hosts with 300 updates, 2,000 job runs and 30 reboots
+step_age() {
+  install_tools
+  choose_binary
+  DUNLIN_SYSTEMD=1 test_on_hosts --ignored --nocapture age::aging_
+}
+
+# Prints the CPU use of an idle agent with 200 containers
+step_idle() {
+  install_tools
+  choose_binary
+  run_tool figures 3 --only containers
+}
+
+# 200 real agents join, deploy, resolve, lose a fifth and heal, with few surplus claims
+step_fleet() { test_fleet --logs target/nightly/fleet; }
+
+# 200 real agents, of which a tenth crash during the deploy
+step_fleet-crash() { test_fleet --crash --logs target/nightly/fleet-crash; }
 
 # Random faults of four real hosts
 step_nemesis() {

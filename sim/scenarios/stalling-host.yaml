@@ -8,112 +8,112 @@ timeline:
   - {at: 15s, pause: {hosts: [1], time: 20s}}
   - {at: 55s, pause: {hosts: [1], time: 20s}}
   - {at: 95s, pause: {hosts: [1], time: 20s}}
-  - {at: 120s, crash-hosts: [2]}
+  - {at: 130s, crash-hosts: [2]}
   - {at: 135s, pause: {hosts: [1], time: 20s}}
   - {at: 175s, pause: {hosts: [1], time: 20s}}
   - {at: 210s, restart: {disk: kept-disk, hosts: [2]}}
   - {at: 215s, pause: {hosts: [1], time: 20s}}
   - {at: 255s, pause: {hosts: [1], time: 20s}}
   - {at: 295s, pause: {hosts: [1], time: 20s}}
-  - {at: 320s, crash-hosts: [3]}
+  - {at: 330s, crash-hosts: [3]}
   - {at: 335s, pause: {hosts: [1], time: 20s}}
   - {at: 375s, pause: {hosts: [1], time: 20s}}
   - {at: 410s, restart: {disk: kept-disk, hosts: [3]}}
   - {at: 415s, pause: {hosts: [1], time: 20s}}
   - {at: 455s, pause: {hosts: [1], time: 20s}}
   - {at: 495s, pause: {hosts: [1], time: 20s}}
-  - {at: 520s, crash-hosts: [4]}
+  - {at: 530s, crash-hosts: [4]}
   - {at: 535s, pause: {hosts: [1], time: 20s}}
   - {at: 575s, pause: {hosts: [1], time: 20s}}
   - {at: 610s, restart: {disk: kept-disk, hosts: [4]}}
   - {at: 615s, pause: {hosts: [1], time: 20s}}
   - {at: 655s, pause: {hosts: [1], time: 20s}}
   - {at: 695s, pause: {hosts: [1], time: 20s}}
-  - {at: 720s, crash-hosts: [5]}
+  - {at: 730s, crash-hosts: [5]}
   - {at: 735s, pause: {hosts: [1], time: 20s}}
   - {at: 775s, pause: {hosts: [1], time: 20s}}
   - {at: 810s, restart: {disk: kept-disk, hosts: [5]}}
   - {at: 815s, pause: {hosts: [1], time: 20s}}
   - {at: 855s, pause: {hosts: [1], time: 20s}}
   - {at: 895s, pause: {hosts: [1], time: 20s}}
-  - {at: 920s, crash-hosts: [6]}
+  - {at: 930s, crash-hosts: [6]}
   - {at: 935s, pause: {hosts: [1], time: 20s}}
   - {at: 975s, pause: {hosts: [1], time: 20s}}
   - {at: 1010s, restart: {disk: kept-disk, hosts: [6]}}
   - {at: 1015s, pause: {hosts: [1], time: 20s}}
   - {at: 1055s, pause: {hosts: [1], time: 20s}}
   - {at: 1095s, pause: {hosts: [1], time: 20s}}
-  - {at: 1120s, crash-hosts: [7]}
+  - {at: 1130s, crash-hosts: [7]}
   - {at: 1135s, pause: {hosts: [1], time: 20s}}
   - {at: 1175s, pause: {hosts: [1], time: 20s}}
   - {at: 1210s, restart: {disk: kept-disk, hosts: [7]}}
   - {at: 1215s, pause: {hosts: [1], time: 20s}}
   - {at: 1255s, pause: {hosts: [1], time: 20s}}
   - {at: 1295s, pause: {hosts: [1], time: 20s}}
-  - {at: 1320s, crash-hosts: [8]}
+  - {at: 1330s, crash-hosts: [8]}
   - {at: 1335s, pause: {hosts: [1], time: 20s}}
   - {at: 1375s, pause: {hosts: [1], time: 20s}}
   - {at: 1410s, restart: {disk: kept-disk, hosts: [8]}}
   - {at: 1415s, pause: {hosts: [1], time: 20s}}
   - {at: 1455s, pause: {hosts: [1], time: 20s}}
   - {at: 1495s, pause: {hosts: [1], time: 20s}}
-  - {at: 1520s, crash-hosts: [9]}
+  - {at: 1530s, crash-hosts: [9]}
   - {at: 1535s, pause: {hosts: [1], time: 20s}}
   - {at: 1575s, pause: {hosts: [1], time: 20s}}
   - {at: 1610s, restart: {disk: kept-disk, hosts: [9]}}
   - {at: 1615s, pause: {hosts: [1], time: 20s}}
   - {at: 1655s, pause: {hosts: [1], time: 20s}}
   - {at: 1695s, pause: {hosts: [1], time: 20s}}
-  - {at: 1720s, crash-hosts: [10]}
+  - {at: 1730s, crash-hosts: [10]}
   - {at: 1735s, pause: {hosts: [1], time: 20s}}
   - {at: 1775s, pause: {hosts: [1], time: 20s}}
   - {at: 1810s, restart: {disk: kept-disk, hosts: [10]}}
   - {at: 1815s, pause: {hosts: [1], time: 20s}}
   - {at: 1855s, pause: {hosts: [1], time: 20s}}
   - {at: 1895s, pause: {hosts: [1], time: 20s}}
-  - {at: 1920s, crash-hosts: [11]}
+  - {at: 1930s, crash-hosts: [11]}
   - {at: 1935s, pause: {hosts: [1], time: 20s}}
   - {at: 1975s, pause: {hosts: [1], time: 20s}}
   - {at: 2010s, restart: {disk: kept-disk, hosts: [11]}}
   - {at: 2015s, pause: {hosts: [1], time: 20s}}
   - {at: 2055s, pause: {hosts: [1], time: 20s}}
   - {at: 2095s, pause: {hosts: [1], time: 20s}}
-  - {at: 2120s, crash-hosts: [12]}
+  - {at: 2130s, crash-hosts: [12]}
   - {at: 2135s, pause: {hosts: [1], time: 20s}}
   - {at: 2175s, pause: {hosts: [1], time: 20s}}
   - {at: 2210s, restart: {disk: kept-disk, hosts: [12]}}
   - {at: 2215s, pause: {hosts: [1], time: 20s}}
   - {at: 2255s, pause: {hosts: [1], time: 20s}}
   - {at: 2295s, pause: {hosts: [1], time: 20s}}
-  - {at: 2320s, crash-hosts: [13]}
+  - {at: 2330s, crash-hosts: [13]}
   - {at: 2335s, pause: {hosts: [1], time: 20s}}
   - {at: 2375s, pause: {hosts: [1], time: 20s}}
   - {at: 2410s, restart: {disk: kept-disk, hosts: [13]}}
   - {at: 2415s, pause: {hosts: [1], time: 20s}}
   - {at: 2455s, pause: {hosts: [1], time: 20s}}
   - {at: 2495s, pause: {hosts: [1], time: 20s}}
-  - {at: 2520s, crash-hosts: [14]}
+  - {at: 2530s, crash-hosts: [14]}
   - {at: 2535s, pause: {hosts: [1], time: 20s}}
   - {at: 2575s, pause: {hosts: [1], time: 20s}}
   - {at: 2610s, restart: {disk: kept-disk, hosts: [14]}}
   - {at: 2615s, pause: {hosts: [1], time: 20s}}
   - {at: 2655s, pause: {hosts: [1], time: 20s}}
   - {at: 2695s, pause: {hosts: [1], time: 20s}}
-  - {at: 2720s, crash-hosts: [15]}
+  - {at: 2730s, crash-hosts: [15]}
   - {at: 2735s, pause: {hosts: [1], time: 20s}}
   - {at: 2775s, pause: {hosts: [1], time: 20s}}
   - {at: 2810s, restart: {disk: kept-disk, hosts: [15]}}
   - {at: 2815s, pause: {hosts: [1], time: 20s}}
   - {at: 2855s, pause: {hosts: [1], time: 20s}}
   - {at: 2895s, pause: {hosts: [1], time: 20s}}
-  - {at: 2920s, crash-hosts: [16]}
+  - {at: 2930s, crash-hosts: [16]}
   - {at: 2935s, pause: {hosts: [1], time: 20s}}
   - {at: 2975s, pause: {hosts: [1], time: 20s}}
   - {at: 3010s, restart: {disk: kept-disk, hosts: [16]}}
   - {at: 3015s, pause: {hosts: [1], time: 20s}}
   - {at: 3055s, pause: {hosts: [1], time: 20s}}
   - {at: 3095s, pause: {hosts: [1], time: 20s}}
-  - {at: 3120s, crash-hosts: [17]}
+  - {at: 3130s, crash-hosts: [17]}
   - {at: 3135s, pause: {hosts: [1], time: 20s}}
   - {at: 3175s, pause: {hosts: [1], time: 20s}}
   - {at: 3210s, restart: {disk: kept-disk, hosts: [17]}}

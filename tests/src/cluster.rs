@@ -170,7 +170,7 @@ impl Cluster {
         Self::build_with_programs(programs, None, CAPACITY, &[])
     }
 
-    fn build(count: u8, network: Option<Network>, capacity: [&str; 2], options: &[&str]) -> Self {
+    pub(crate) fn build(count: u8, network: Option<Network>, capacity: [&str; 2], options: &[&str]) -> Self {
         Self::build_with_programs(&vec![dunlin(); usize::from(count)], network, capacity, options)
     }
 
@@ -293,7 +293,8 @@ impl Cluster {
         if self.is_bound {
             command.args(["--bind", &format!("{}:7400", node.address), "--dns", &format!("{}:7453", node.address)]);
         }
-        let base = 22_000 + 400 * n;
+        // The ranges repeat in a large cluster, so that they stay below the kernel's ephemeral ports.
+        let base = 22_000 + 400 * (n % 25);
         let [cpus, memory] = &self.capacity;
         command.args(["--cpus", cpus, "--memory", memory, "--ports", &format!("{base}-{}", base + 399)]);
         if n > 0 && !self.token.is_empty() {

@@ -254,3 +254,52 @@ fn registry_login_works_on_all_nodes_after_ca_rotation() {
         assert_eq!(grep.expect("grep").trim(), "status 1", "the data directory must not contain the password");
     }
 }
+
+#[test]
+fn rejected_login_is_a_problem_and_fails_only_a_deploy_that_must_pull() {
+    let test = "rejected_login_is_a_problem_and_fails_only_a_deploy_that_must_pull";
+    if !has_program("docker-registry") {
+        return skip_test(test, "no docker-registry here");
+    }
+    if !can_run(test) {
+        return;
+    }
+    let mut hosts = Hosts::new(1);
+    let folder = TempDir::new().expect("a folder");
+    let registry = Registry::start(&hosts.all[0], folder.path());
+    let image = push_private_image(&hosts.all[0], folder.path());
+    hosts.form_cluster(&[], &AGENT);
+    log_in(&hosts.all[0], PASSWORD).expect("a login");
+    let compose = |policy: &str| {
+        format!("services: {{app: {{image: '{image}', command: sleep 1000, stop_signal: KILL, {policy}}}}}")
+    };
+    hosts.deploy("shop", &compose("pull_policy: always"));
+    let list_reasons = |host: &Host| {
+        let rows = host.json(&["problems"])?;
+        Ok::<_, String>(rows.as_array().into_iter().flatten().map(|row| row["reason"].to_string()).collect::<String>())
+    };
+    let wait_for = |host: &Host, expected: &str| {
+        until(expected, TIMEOUT, || list_reasons(host).and_then(|it| if it == expected { Ok(()) } else { Err(it) }));
+    };
+
+    // The registry reads this file again when it has changed.
+    std::fs::write(folder.path().join("htpasswd"), HTPASSWD.replace("alice", "bob")).expect("a file");
+    let file = hosts.write_file("shop", &compose("pull_policy: always")).display().to_string();
+    let refused = hosts.all[0].dunlin(&["deploy", "--stack", "shop", "-f", &file]);
+    assert_eq!(refused.status.code(), Some(1), "{}", all_output(&refused));
+    wait_for(&hosts.all[0], r#""login-rejected""#);
+    assert!(hosts.deploy("shop", &compose("")).contains("rejects the cluster's login"));
+
+    hosts.all[0].stop_agent(Signal::SIGTERM);
+    hosts.start_agent(0, &AGENT);
+    assert_eq!(until("the API", TIMEOUT, || list_reasons(&hosts.all[0])), r#""login-rejected""#);
+
+    std::fs::write(folder.path().join("htpasswd"), HTPASSWD).expect("a file");
+    log_in(&hosts.all[0], PASSWORD).expect("a login");
+    wait_for(&hosts.all[0], "");
+
+    drop(registry);
+    hosts.deploy("shop", &compose("pull_policy: always"));
+    succeed(&hosts.all[0], &["restart", "shop/app", "--wait"]);
+    assert_eq!(list_reasons(&hosts.all[0]).as_deref(), Ok(""));
+}

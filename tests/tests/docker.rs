@@ -1,5 +1,7 @@
 //! Tests container workloads on a cluster: deploy, DNS, adoption after an agent is killed, and removal.
 
+mod port_variable;
+mod pre_start;
 mod proxy;
 mod tags;
 

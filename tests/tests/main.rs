@@ -2,6 +2,7 @@
 //! have to be linked.
 
 mod access;
+mod age;
 mod agent;
 mod autoscale;
 mod bad_disk;
@@ -13,6 +14,7 @@ mod cluster;
 mod compose;
 mod demo;
 mod docker;
+mod duplicates;
 mod exec;
 mod export;
 mod fixtures;

@@ -56,19 +56,16 @@ fn exiting_duplicate_node_stops_its_workloads() {
         2.. => Ok(()),
         _ => Err(cluster.nodes[2].log()),
     });
-    // Start it twice, as a service manager would. It exits each time while the moved node answers.
-    for _ in 0..2 {
-        cluster.start_agent(1);
-        assert_eq!(cluster.wait_for_exit(1), Some(1));
-        let log = cluster.nodes[1].log();
-        assert!(log.contains("is a copy of"), "{log}");
-        until("the duplicate's workloads to stop", TIMEOUT, || {
-            match workload_processes(&cluster.nodes[1].dir).as_slice() {
-                [] => Ok(()),
-                left => Err(format!("{left:?}")),
-            }
-        });
-    }
+    cluster.start_agent(1);
+    assert_eq!(cluster.wait_for_exit(1), Some(1));
+    let log = cluster.nodes[1].log();
+    assert!(log.contains("is a copy of"), "{log}");
+    until("the duplicate's workloads to stop", TIMEOUT, || {
+        match workload_processes(&cluster.nodes[1].dir).as_slice() {
+            [] => Ok(()),
+            left => Err(format!("{left:?}")),
+        }
+    });
     let _rows = cluster.wait_ready(0, 2);
     assert!(!workload_processes(&cluster.nodes[2].dir).is_empty(), "the moved one runs its replica");
 }

@@ -8,6 +8,7 @@ mod docker_socket;
 mod doctor;
 mod faults;
 mod half_dead;
+mod host_firewall;
 mod lifecycle;
 mod name_server;
 mod nightly_applications;

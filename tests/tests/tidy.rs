@@ -350,12 +350,12 @@ const LIMITS: [(&str, &str, &str); 40] = [
     (
         "gossip/transport/src/endpoint.rs",
         "MAX_JOINS: (usize, usize) = (8, 2);",
-        "| concurrent joins | 8; 2 from one address |",
+        "| concurrent joins | 8; 2 from one address until their token is accepted |",
     ),
     (
         "gossip/transport/src/limits.rs",
         "MAX_WAITING: usize = 1_024;",
-        "| joining nodes that wait for their turn | 1,024 |",
+        "| joining nodes in a member's queue; the others try again | 1,024;",
     ),
     ("node/compose/src/fields/ports.rs", "MAX_SPAN: u16 = 256;", "| ports in one entry of `ports` | 256 |"),
     ("node/core/src/requests/ack.rs", "MAX_PENDING: usize = 1_024;", "| pending requests on one node | 1,024 |"),

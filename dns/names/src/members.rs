@@ -1,5 +1,6 @@
 //! The questions that a DNS server asks a service network, whose members get answers that depend on the client.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Debug;
@@ -50,8 +51,15 @@ pub trait MemberNames: Debug + Send + Sync {
     /// The container with this address.
     fn container(&self, address: Ipv4Addr) -> Option<&Asker>;
 
+    /// The pool address of the client's node, unless that is this node.
+    fn find_peer_server(&self, client: &Asker) -> Option<Ipv4Addr>;
+
     /// The processes and host-network containers that a stack has on this host. `stack` is in lower case.
     fn host_members(&self, stack: &str) -> Option<&Asker>;
+
+    /// The processes and host-network containers of the other host with this address, by the name of their stack in
+    /// lower case. `None` if it has none.
+    fn peer_members(&self, address: IpAddr) -> Option<&BTreeMap<String, Asker>>;
 
     /// True if all of the client's networks are internal. The client's DNS queries must then stay inside the cluster.
     fn is_internal(&self, client: &Asker) -> bool;

@@ -409,6 +409,18 @@ impl Zone {
         self.node_at(address).is_some()
     }
 
+    /// True if another node that is not down has this address, and this node does not.
+    #[must_use]
+    pub fn has_peer_at(&self, address: IpAddr) -> bool {
+        self.has_node_at(address) && self.own_addresses().all(|own| own != address)
+    }
+
+    /// True if the node is known and not down.
+    #[must_use]
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|host| host.address.is_some())
+    }
+
     pub(crate) fn node_by_name(&self, name: &str) -> Option<&Host> {
         self.node_names.get(name).and_then(|id| self.nodes.get(id)).map(|host| &**host)
     }

@@ -1,21 +1,21 @@
-//! Per-client upstream resolvers, for containers with `dns` in their Compose file.
+//! Per-client upstream resolvers, for containers with `dns` in their Compose file or in the engine's settings.
 //!
 //! They do not affect the zone. Only names outside it go to a client's own resolvers, through a separate forwarder and
 //! cache.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::rng::Seed;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 use crate::forward::{Forwarder, ReplyChannel};
-use crate::reply::{ClientQuery, Shared};
+use crate::reply::{Client, ClientQuery, Shared};
 use crate::resolver::{SocketSource, Upstream};
 use crate::tally::Tally;
 
@@ -32,6 +32,8 @@ pub struct ClientUpstreams {
     expected: watch::Sender<usize>,
     /// The tokio runtime of the first `expect_client` call. The server's UDP threads have no runtime.
     runtime: OnceLock<Handle>,
+    /// The domains outside the zone that clients have in their search paths, in lower case.
+    search_domains: ArcSwap<BTreeSet<String>>,
 }
 
 struct Route {
@@ -62,7 +64,12 @@ pub struct ClientEntry {
 
 impl Default for ClientUpstreams {
     fn default() -> Self {
-        Self { routes: ArcSwap::default(), expected: watch::Sender::new(0), runtime: OnceLock::new() }
+        Self {
+            routes: ArcSwap::default(),
+            expected: watch::Sender::new(0),
+            runtime: OnceLock::new(),
+            search_domains: ArcSwap::default(),
+        }
     }
 }
 
@@ -79,6 +86,19 @@ impl ClientUpstreams {
     #[must_use]
     pub fn servers_of(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
         self.route(client).map(|route| route.servers.clone())
+    }
+
+    /// Notes domains that a client has in its search path, so that a service's name does not resolve in them.
+    pub fn add_search_domains(&self, domains: &[String]) {
+        for domain in domains.iter().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase()) {
+            if !self.is_search_domain(&domain) {
+                self.search_domains.rcu(|known| known.iter().chain([&domain]).cloned().collect::<BTreeSet<_>>());
+            }
+        }
+    }
+
+    pub(crate) fn is_search_domain(&self, domain: &str) -> bool {
+        self.search_domains.load().contains(domain)
     }
 
     fn route(&self, client: IpAddr) -> Option<Arc<Route>> {
@@ -128,7 +148,11 @@ impl Drop for ClientEntry {
 
 /// The server's side of the table: selects the forwarder for a client.
 pub(crate) struct Clients {
-    table: Arc<ClientUpstreams>,
+    pub(crate) table: Arc<ClientUpstreams>,
+    /// The forwarder of containers without resolvers of their own, if it differs from the default one.
+    pub(crate) of_containers: ArcSwapOption<Forwarder>,
+    /// The addresses at which containers outside the pools ask.
+    pub(crate) container_listeners: ArcSwap<Vec<IpAddr>>,
     seed: Seed,
     tally: Arc<Tally>,
     /// Forwarders started so far. Each draws its query ids from its own seed.
@@ -138,7 +162,15 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn new(table: Arc<ClientUpstreams>, seed: Seed, tally: Arc<Tally>) -> Self {
-        Self { table, seed, tally, started: AtomicU64::new(0), delayed: Arc::new(Semaphore::new(MAX_DELAYED)) }
+        Self {
+            table,
+            of_containers: ArcSwapOption::empty(),
+            container_listeners: ArcSwap::default(),
+            seed,
+            tally,
+            started: AtomicU64::new(0),
+            delayed: Arc::new(Semaphore::new(MAX_DELAYED)),
+        }
     }
 
     fn forwarder(&self, client: IpAddr) -> Option<Arc<Forwarder>> {
@@ -148,21 +180,45 @@ impl Clients {
             let _in_runtime = runtime.enter();
             let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address, is_fallback: false };
             let upstreams: Vec<Upstream> = route.servers.iter().map(upstream).collect();
-            let seed = self.seed.nth(self.started.fetch_add(1, Ordering::Relaxed));
-            Forwarder::start_for_client(&upstreams, route.sockets.as_ref(), seed, Arc::clone(&self.tally))
+            self.start_forwarder(&upstreams, route.sockets.as_ref())
         };
         Some(Arc::clone(route.forwarder.get_or_init(start)))
+    }
+
+    /// Starts another forwarder. Needs a tokio runtime.
+    pub(crate) fn start_forwarder(
+        &self,
+        upstreams: &[Upstream],
+        sockets: Option<&Arc<dyn SocketSource>>,
+    ) -> Arc<Forwarder> {
+        let seed = self.seed.nth(self.started.fetch_add(1, Ordering::Relaxed));
+        Forwarder::start_for_client(upstreams, sockets, seed, Arc::clone(&self.tally))
     }
 }
 
 impl Shared {
+    /// True if the client is a container, on any host of the service network or outside it on this host.
+    pub(crate) fn is_from_container(&self, client: Client) -> bool {
+        self.clients.container_listeners.load().contains(&client.listener)
+            || self.network.load().as_ref().is_some_and(|network| network.container_address(client).is_some())
+    }
+
     /// True if the server has resolvers for this client's names outside the zone.
-    pub(crate) fn forwards_for(&self, client: IpAddr) -> bool {
-        self.forwarder.get().is_some() || self.clients.table.route(client).is_some()
+    pub(crate) fn forwards_for(&self, client: Client) -> bool {
+        self.forwarder.get().is_some()
+            || self.clients.table.route(client.address).is_some()
+            || self.clients.of_containers.load().is_some() && self.is_from_container(client)
     }
 
     /// Forwards a query to its client's own resolvers, or to the default ones.
     pub(crate) fn forward(self: &Arc<Self>, incoming: ClientQuery, channel: ReplyChannel) {
+        if incoming.first_server.is_some() || incoming.is_relayed && !incoming.is_from_container {
+            return self.start_relay(incoming, channel);
+        }
+        if incoming.is_relayed {
+            return self.forward_now(incoming, channel);
+        }
+        self.record_query(&incoming);
         let Clients { table, delayed, .. } = &self.clients;
         let permit = table.may_be_expected(incoming.address).then(|| Arc::clone(delayed).try_acquire_owned().ok());
         let Some((permit, runtime)) = permit.flatten().zip(table.runtime.get()) else {
@@ -179,9 +235,14 @@ impl Shared {
     }
 
     fn forward_now(&self, incoming: ClientQuery, channel: ReplyChannel) {
-        let own = self.clients.forwarder(incoming.address);
-        if let Some(forwarder) = own.as_ref().or_else(|| self.forwarder.get()) {
+        if let Some(forwarder) = self.select_forwarder(&incoming) {
             forwarder.submit(incoming, channel);
         }
+    }
+
+    /// The forwarder for the client's own resolvers, or else for the engine's, or else the default one.
+    pub(crate) fn select_forwarder(&self, incoming: &ClientQuery) -> Option<Arc<Forwarder>> {
+        let of_containers = if incoming.is_from_container { self.clients.of_containers.load_full() } else { None };
+        self.clients.forwarder(incoming.address).or(of_containers).or_else(|| self.forwarder.get().cloned())
     }
 }

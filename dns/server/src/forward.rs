@@ -176,7 +176,7 @@ pub(crate) struct Forwarder {
     state: Mutex<State>,
     waiting: Arc<ConcurrencyLimit>,
     rng: Mutex<Rng>,
-    runtime: Handle,
+    pub(crate) runtime: Handle,
     tally: Arc<Tally>,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -259,13 +259,7 @@ impl Forwarder {
 
     /// Handles a query. The answer is sent over `channel`, immediately or after an upstream lookup.
     pub(crate) fn submit(self: &Arc<Self>, mut incoming: ClientQuery, channel: ReplyChannel) {
-        let Some(query) = &incoming.query else { return };
-        let key = Key {
-            name: query.name().to_lowercase(),
-            kind: query.query_type(),
-            wants_dnssec: incoming.wants_dnssec(),
-            checking_disabled: incoming.head.checking_disabled,
-        };
+        let Some(key) = incoming.key() else { return };
         let now = Instant::now();
         if self.is_own_probe(&key.name) || !self.handles(&Fqdn::from_labels(key.name.iter())) {
             return self.respond(&incoming, channel, Sections::error(ResponseCode::Refused), now);
@@ -304,7 +298,14 @@ impl Forwarder {
         }
     }
 
-    fn respond(&self, incoming: &ClientQuery, mut channel: ReplyChannel, sections: Sections, since: Instant) {
+    /// Encodes and sends the answer to a query that arrived at `since`.
+    pub(crate) fn respond(
+        &self,
+        incoming: &ClientQuery,
+        mut channel: ReplyChannel,
+        sections: Sections,
+        since: Instant,
+    ) {
         let sections = incoming.fall_back_to_route(sections);
         let whole = incoming.finish(sections, &self.tally).filter(|bytes| channel.fits(bytes.len()));
         // A TCP client with a full backlog gets SERVFAIL, which always fits the space reserved for its query.
@@ -455,7 +456,12 @@ impl Drop for Flight {
 }
 
 /// Builds an answer from a cached response. Its TTLs are reduced by its age, or replaced by `ttl`.
-fn cached_sections(cached: &CachedResponse, incoming: &ClientQuery, now: Instant, ttl: Option<u32>) -> Sections {
+pub(crate) fn cached_sections(
+    cached: &CachedResponse,
+    incoming: &ClientQuery,
+    now: Instant,
+    ttl: Option<u32>,
+) -> Sections {
     let age = u32::try_from(now.saturating_duration_since(cached.at).as_secs()).unwrap_or(u32::MAX);
     let question = incoming.query.as_ref().map(|query| query.name());
     let aged = |records: &[Record]| {
@@ -554,6 +560,7 @@ mod tests {
         let client = Client {
             address: [10, 0, 0, u8::try_from(from).unwrap()].into(),
             listener: crate::tests::paths::LOOPBACK,
+            port: 53,
             is_tcp: true,
         };
         match reply(shared, &message.to_vec().unwrap(), client, rng, &Tally::default()) {

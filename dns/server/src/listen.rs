@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -21,8 +21,10 @@ use tokio::task::JoinHandle;
 use crate::clients::{ClientUpstreams, Clients};
 use crate::cookie::Cookies;
 use crate::forward::Forwarder;
-use crate::limits::{Buckets, Network};
+use crate::limits::{Buckets, ConcurrencyLimit, Network};
 use crate::network::ServiceNetwork;
+use crate::recent::Recent;
+use crate::relay::{MAX_PER_CLIENT, MAX_RELAYS};
 use crate::reply::Shared;
 use crate::resolver::{PORT, Upstream};
 use crate::store::SocketStore;
@@ -59,6 +61,8 @@ pub struct DnsConfig {
     pub hold: Duration,
     /// The host's address in the service network. Queries to it get SERVFAIL until [`DnsServer::set_network`].
     pub pool_listener: Option<IpAddr>,
+    /// The port at which workloads ask, on every node.
+    pub workload_port: u16,
     /// Keeps the sockets open for the next server.
     pub store: Option<Arc<SocketStore>>,
     /// The networks that may query, in addition to the cluster's nodes. All other clients get REFUSED.
@@ -89,6 +93,7 @@ impl DnsConfig {
             knows_zone: true,
             hold: Duration::ZERO,
             pool_listener: None,
+            workload_port: PORT,
             store: None,
             allow: Network::private(),
             own: BTreeSet::new(),
@@ -150,6 +155,8 @@ pub struct DnsServer {
     tcp: Vec<JoinHandle<()>>,
     addresses: Vec<SocketAddr>,
     is_port_published: bool,
+    /// The resolvers of containers. Empty if they use the default ones.
+    container_upstreams: Vec<Upstream>,
 }
 
 impl std::fmt::Debug for DnsServer {
@@ -176,6 +183,7 @@ impl DnsServer {
             tcp: Vec::new(),
             addresses: Vec::new(),
             is_port_published: false,
+            container_upstreams: Vec::new(),
         };
         for address in server.config.listen.clone() {
             server.listen(address)?;
@@ -222,9 +230,11 @@ impl DnsServer {
         Ok(sockets)
     }
 
-    /// Publishes the service network's names. Clients that query `host_listener` count as members on this host.
-    pub fn set_network(&self, names: impl MemberNames + 'static, host_listener: Option<IpAddr>) {
-        self.shared.network.store(Some(Arc::new(ServiceNetwork { names: Box::new(names), host_listener })));
+    /// Publishes the service network's names. Clients that query `host_listeners` count as members on this host.
+    pub fn set_network(&self, names: impl MemberNames + 'static, host_listeners: Vec<IpAddr>) {
+        let network =
+            ServiceNetwork { names: Box::new(names), host_listeners, workload_port: self.config.workload_port };
+        self.shared.network.store(Some(Arc::new(network)));
     }
 
     /// Records whether a service publishes port 53. Forwarded queries to this node's address then reach that service,
@@ -236,11 +246,7 @@ impl DnsServer {
     /// Replaces the upstream resolvers, skipping this server's own addresses. If no default resolver remains, the
     /// previous default resolvers stay.
     pub fn forward(&mut self, upstreams: &[Upstream]) {
-        let is_other = |upstream: &&Upstream| {
-            let at = upstream.address;
-            let is_lan_port = at.port() == PORT && !at.ip().is_loopback() && !is_public(at.ip());
-            self.is_port_published && is_lan_port || !self.config.is_own(&self.addresses, at)
-        };
+        let is_other = |upstream: &&Upstream| self.is_other(upstream);
         let mut others: Vec<Upstream> = upstreams.iter().filter(is_other).cloned().collect();
         if others.iter().all(|upstream| upstream.zone.is_some()) {
             let before = self.config.forward.iter().filter(|upstream| upstream.zone.is_none());
@@ -260,6 +266,32 @@ impl DnsServer {
         self.config.forward = others;
     }
 
+    /// True unless queries to the resolver would reach this server.
+    fn is_other(&self, upstream: &Upstream) -> bool {
+        let at = upstream.address;
+        let is_lan_port = at.port() == PORT && !at.ip().is_loopback() && !is_public(at.ip());
+        self.is_port_published && is_lan_port || !self.config.is_own(&self.addresses, at)
+    }
+
+    /// Sets the addresses at which containers ask that have no address in the service network.
+    pub fn set_container_listeners(&self, addresses: Vec<IpAddr>) {
+        self.shared.clients.container_listeners.store(Arc::new(addresses));
+    }
+
+    /// Replaces the upstream resolvers of containers, skipping this server's own addresses. Unless a default resolver
+    /// remains that is no fallback, containers use those of all other clients. Needs a tokio runtime.
+    pub fn forward_for_containers(&mut self, upstreams: &[Upstream]) {
+        let mut others: Vec<Upstream> = upstreams.iter().filter(|upstream| self.is_other(upstream)).cloned().collect();
+        if others.iter().all(|upstream| upstream.zone.is_some() || upstream.is_fallback) {
+            others.clear();
+        }
+        if self.container_upstreams != others {
+            let clients = &self.shared.clients;
+            clients.of_containers.store((!others.is_empty()).then(|| clients.start_forwarder(&others, None)));
+            self.container_upstreams = others;
+        }
+    }
+
     /// True if a resolver is configured for `name`, assuming that it is outside the zone.
     #[must_use]
     pub fn forwards(&self, name: &Fqdn) -> bool {
@@ -270,13 +302,13 @@ impl DnsServer {
         let Sockets { bound, udp, listener } = sockets;
         let serial = self.addresses.len() as u64 + 1;
         let seed = self.config.seed.split("dns-threads").nth(serial);
-        let udp = Udp::start(udp, |seed| self.new_worker(bound.ip(), seed), seed);
+        let udp = Udp::start(udp, |seed| self.new_worker(bound, seed), seed);
         self.udp.push(udp.map_err(|source| DnsError::Listen { address: bound, protocol: "udp", source })?);
         let tally = Arc::<Tally>::default();
         self.tallies.push(Arc::clone(&tally));
         let shared = Arc::clone(&self.shared);
         let idle = self.config.tcp_idle;
-        let tcp = Tcp { listener: bound.ip(), shared, tally, idle, seed: seed.split("tcp") };
+        let tcp = Tcp { shared, tally, idle, seed: seed.split("tcp") };
         self.tcp.push(tokio::spawn(tcp::listen(listener, Arc::new(tcp))));
         self.addresses.push(bound);
         if let Some(store) = &self.config.store {
@@ -286,7 +318,7 @@ impl DnsServer {
     }
 
     /// Creates the state of one UDP thread.
-    fn new_worker(&mut self, listener: IpAddr, seed: Seed) -> Worker {
+    fn new_worker(&mut self, listener: SocketAddr, seed: Seed) -> Worker {
         let tally = Arc::<Tally>::default();
         self.tallies.push(Arc::clone(&tally));
         let buckets = Buckets::new(self.config.rate, self.config.own.clone(), seed.split("buckets").0);
@@ -387,6 +419,11 @@ fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
         forwarder: forwarding,
         clients: Clients::new(Arc::clone(&config.clients), config.seed.split("dns-clients"), Arc::clone(&tally)),
+        workload_port: config.workload_port,
+        queries: Recent::default(),
+        misses: Recent::default(),
+        relays: ConcurrencyLimit::new(MAX_RELAYS, MAX_PER_CLIENT),
+        silent_nodes: Mutex::default(),
         panics: AtomicU64::new(0),
         full_path_permits: Arc::new(Semaphore::new(tcp::MAX_FULL_PATH)),
     };

@@ -58,6 +58,28 @@ impl Peer {
         }
     }
 
+    /// The local address that received the datagram. Only a wildcard socket reports it.
+    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
+        if self.control_len < size_of::<libc::cmsghdr>() {
+            return None;
+        }
+        let header = (&raw const self.control).cast::<libc::cmsghdr>();
+        // SAFETY: the control buffer has the size and alignment for a header followed by either type, which are plain
+        // data. The kernel wrote the type that the header specifies.
+        unsafe {
+            let info = header.add(1);
+            match ((*header).cmsg_level, (*header).cmsg_type) {
+                (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
+                    Some(Ipv4Addr::from(u32::from_be((*info.cast::<libc::in_pktinfo>()).ipi_addr.s_addr)).into())
+                }
+                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
+                    Some(Ipv6Addr::from((*info.cast::<libc::in6_pktinfo>()).ipi6_addr.s6_addr).to_canonical())
+                }
+                _ => None,
+            }
+        }
+    }
+
     /// Clears the incoming interface, so that the routing table picks the interface for the answer. The interface is
     /// kept for a link-local address, which is ambiguous without one.
     fn forget_interface(&mut self) {

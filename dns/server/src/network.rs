@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::rng::Rng;
 use dunlin_names::{Answer, Asker, Data, Fqdn, MemberNames, QueryType, Record, Resolved, Zone, address_of_reverse};
 use hickory_proto::rr::Name;
@@ -15,8 +16,10 @@ pub(crate) const TTL: u32 = 1;
 #[derive(Debug)]
 pub(crate) struct ServiceNetwork {
     pub(crate) names: Box<dyn MemberNames>,
-    /// The address that this host's processes and host-network containers send queries to.
-    pub(crate) host_listener: Option<IpAddr>,
+    /// The addresses that this host's processes and host-network containers send queries to.
+    pub(crate) host_listeners: Vec<IpAddr>,
+    /// The port at which workloads ask.
+    pub(crate) workload_port: u16,
 }
 
 /// The outcome of a member's query.
@@ -32,7 +35,12 @@ pub(crate) enum Outcome {
 impl ServiceNetwork {
     /// True if the answer may depend on the client.
     pub(crate) fn is_member(&self, client: Client) -> bool {
-        self.container_address(client).is_some() || self.host_listener == Some(client.listener)
+        self.container_address(client).is_some() || self.host_listeners.contains(&client.listener)
+    }
+
+    /// True if the client may be a process or host-network container of another node, which asks its second server.
+    pub(crate) fn may_be_peer_s_member(&self, client: Client) -> bool {
+        client.port == self.workload_port && self.names.peer_members(client.address).is_some()
     }
 
     /// True if the address lies in the cluster's pools, which may be outside the private ranges.
@@ -40,7 +48,13 @@ impl ServiceNetwork {
         matches!(address.to_canonical(), IpAddr::V4(address) if self.names.is_in_pools(address))
     }
 
-    fn container_address(&self, client: Client) -> Option<Ipv4Addr> {
+    /// The node of a container on another host, and that node's pool address.
+    pub(crate) fn find_other_host(&self, client: Client) -> Option<(NodeId, Ipv4Addr)> {
+        let asker = self.names.container(self.container_address(client)?)?;
+        Some((asker.node, self.names.find_peer_server(asker)?))
+    }
+
+    pub(crate) fn container_address(&self, client: Client) -> Option<Ipv4Addr> {
         let IpAddr::V4(address) = client.address.to_canonical() else { return None };
         self.names.is_container_address(address).then_some(address)
     }
@@ -54,6 +68,12 @@ impl ServiceNetwork {
             },
             // Members on the host's network share one address, so the name's search domain identifies their stack.
             None if self.is_member(client) => (in_zone.and_then(|labels| self.host_members(labels)), true),
+            // Other programs on that host cannot reach a virtual address, so the zone's addresses come first.
+            None if self.may_be_peer_s_member(client)
+                && !matches!(zone.answer(name, QueryType::A, rng), Answer::Found { .. }) =>
+            {
+                (in_zone.and_then(|labels| self.names.peer_members(client.address)?.get(labels.last()?)), true)
+            }
             None => (None, true),
         };
         let answer = asker.and_then(|asker| match address_of_reverse(name) {

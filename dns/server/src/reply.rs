@@ -2,14 +2,15 @@
 //!
 //! It covers the cases of RFC 8906 section 8, which `tests/rfc8906.rs` checks.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::rng::Rng;
-use dunlin_names::{Answer, Fqdn, MAX_PAYLOAD, MIN_PAYLOAD, Zone};
+use dunlin_names::{Answer, Fqdn, MAX_PAYLOAD, MIN_PAYLOAD, QueryType, Zone};
 use hickory_proto::ProtoError;
 use hickory_proto::op::{Message, MessageType, Metadata, OpCode, Query, ResponseCode, emit_message_parts};
 use hickory_proto::rr::rdata::A;
@@ -18,13 +19,16 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use tokio::sync::Semaphore;
 
+use crate::cache::Key;
 use crate::clients::Clients;
 use crate::cookie::{CookieStatus, Cookies};
 use crate::decode::{decode, opt_at};
 use crate::forward::Forwarder;
-use crate::limits::Network;
+use crate::limits::{ConcurrencyLimit, Network};
 use crate::network::{Outcome, ServiceNetwork, TTL};
+use crate::recent::Recent;
 use crate::records;
+use crate::resolver::RELAYED;
 use crate::tally::{Tally, add};
 
 const HEADER: usize = 12;
@@ -48,6 +52,16 @@ pub(crate) struct Shared {
     pub(crate) cookies: Cookies,
     pub(crate) forwarder: OnceLock<Arc<Forwarder>>,
     pub(crate) clients: Clients,
+    /// The port at which workloads ask, on every node.
+    pub(crate) workload_port: u16,
+    /// The forwarded queries of clients that may have asked another node too.
+    pub(crate) queries: Recent,
+    /// The service names for which a client got no address.
+    pub(crate) misses: Recent,
+    /// Limits the queries that wait for an exchange with another node.
+    pub(crate) relays: Arc<ConcurrencyLimit>,
+    /// The addresses of other nodes at which no server answers relayed queries.
+    pub(crate) silent_nodes: Mutex<BTreeSet<IpAddr>>,
     /// The number of queries that made the full path panic, which indicates a bug.
     pub(crate) panics: AtomicU64,
     /// Limits how many TCP queries run on the full path at once.
@@ -64,7 +78,17 @@ impl Shared {
 
     /// True if the quick path may answer this client: it is allowed, and its answers do not depend on its address.
     pub(crate) fn allows_quick(&self, client: Client) -> bool {
-        self.allows(client.address) && self.network.load().as_ref().is_none_or(|network| !network.is_member(client))
+        self.allows(client.address)
+            && self
+                .network
+                .load()
+                .as_ref()
+                .is_none_or(|network| !network.is_member(client) && !network.may_be_peer_s_member(client))
+    }
+
+    /// True if the client's address lies in the service network's pools.
+    pub(crate) fn is_from_pool(&self, client: Client) -> bool {
+        self.network.load().as_ref().is_some_and(|network| network.contains(client.address))
     }
 
     /// The RA flag for answers that are not forwarded. Other nodes use it to find servers that resolve all names.
@@ -87,8 +111,9 @@ impl Shared {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
-    /// The address of the socket that received the message.
+    /// The local address and port at which the message arrived.
     pub(crate) listener: IpAddr,
+    pub(crate) port: u16,
     pub(crate) is_tcp: bool,
 }
 
@@ -137,6 +162,12 @@ pub(crate) struct ClientQuery {
     pub(crate) offers_recursion: bool,
     /// The proxy's address, if a forwarded query asks for the name of an HTTP route.
     route_address: Option<Ipv4Addr>,
+    /// True if another node has relayed the query.
+    pub(crate) is_relayed: bool,
+    /// True if a forwarded query is a container's.
+    pub(crate) is_from_container: bool,
+    /// The server that a forwarded query is relayed to, because its client runs on that node.
+    pub(crate) first_server: Option<SocketAddr>,
 }
 
 /// Answers one message. A panic is caught and becomes SERVFAIL.
@@ -186,6 +217,9 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
         max_size,
         offers_recursion,
         route_address: None,
+        is_relayed: request.edns.as_ref().is_some_and(|edns| edns.option(RELAYED.into()).is_some()),
+        is_from_container: false,
+        first_server: None,
     };
     let sections = match early {
         Some(code) => Sections::error(code),
@@ -197,6 +231,13 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
                     && let Some(query) = &incoming.query
                 {
                     incoming.route_address = network.find_route_address(client, query.name());
+                }
+                if incoming.is_relayed {
+                    // Only the queries of containers are relayed through the tunnel.
+                    incoming.is_from_container = shared.is_from_pool(client);
+                } else {
+                    incoming.is_from_container = shared.is_from_container(client);
+                    incoming.first_server = shared.find_first_server(client);
                 }
                 return Reply::Forward(Box::new(incoming));
             }
@@ -259,26 +300,25 @@ fn sections(shared: &Shared, incoming: &ClientQuery, client: Client, rng: &mut R
     let fqdn = Fqdn::from_labels(query.name().iter());
     let zone = shared.zone.load();
     let wanted = records::wanted(query.query_type());
-    let outcome = match shared.network.load().as_ref() {
-        Some(network) => network.answer(&zone, client, &fqdn, wanted, rng),
-        None if shared.pool_listener == Some(client.listener) => Outcome::UnknownAsker,
-        None => Outcome::Other { may_forward: true },
-    };
-    let (answer, may_forward) = match outcome {
-        Outcome::Answer(answer) => (answer, false),
-        Outcome::Other { may_forward } => (zone.answer(&fqdn, wanted, rng), may_forward),
-        Outcome::UnknownAsker => return Some(Sections::error(ResponseCode::ServFail)),
+    let Some((answer, may_forward)) = look_up(shared, &zone, client, &fqdn, wanted, rng) else {
+        return Some(Sections::error(ResponseCode::ServFail));
     };
     let is_negative = matches!(answer, Answer::NoData(_) | Answer::NoName(_));
-    if !shared.may_answer(is_negative, Instant::now()) && fqdn.within(zone.origin()).is_some() {
-        return Some(Sections::error(ResponseCode::ServFail));
+    if let Some(labels) = fqdn.within(zone.origin()) {
+        if let [service, _stack] = labels {
+            let mut lacks_ipv4 =
+                || matches!(look_up(shared, &zone, client, &fqdn, QueryType::A, rng), Some((Answer::NoData(_), _)));
+            shared.record_search(client, service, matches!(answer, Answer::NoData(_)) && lacks_ipv4());
+        }
+        if !shared.may_answer(is_negative, Instant::now()) {
+            return Some(Sections::error(ResponseCode::ServFail));
+        }
     }
-    // glibc tries the next search domain after that SERVFAIL, and would take a host of the LAN for the service.
     if matches!(answer, Answer::NotOurs)
-        && !shared.may_answer(false, Instant::now())
-        && shared.network.load().as_ref().is_some_and(|network| network.begins_with_service(client, &fqdn))
+        && !incoming.is_relayed
+        && let Some(denial) = shared.stop_search(client, &fqdn)
     {
-        return Some(Sections::error(ResponseCode::ServFail));
+        return Some(denial);
     }
     Some(match answer {
         Answer::Found { answers, additional } => {
@@ -293,15 +333,46 @@ fn sections(shared: &Shared, incoming: &ClientQuery, client: Client, rng: &mut R
         // Docker's DNS server also replies with SERVFAIL in an internal network.
         Answer::NotOurs if !may_forward => Sections::error(ResponseCode::ServFail),
         // Without RD a client gets no cached answers either, so it cannot learn what others queried.
-        Answer::NotOurs if incoming.head.recursion_desired && shared.forwards_for(incoming.address) => return None,
+        Answer::NotOurs if incoming.head.recursion_desired && shared.forwards_for(client) => return None,
         Answer::NotOurs => Sections::error(ResponseCode::Refused),
     })
+}
+
+/// The cluster's answer for this client, and whether its queries may be forwarded. `None` for an unknown container.
+fn look_up(
+    shared: &Shared,
+    zone: &Zone,
+    client: Client,
+    name: &Fqdn,
+    wanted: QueryType,
+    rng: &mut Rng,
+) -> Option<(Answer, bool)> {
+    let outcome = match shared.network.load().as_ref() {
+        Some(network) => network.answer(zone, client, name, wanted, rng),
+        None if shared.pool_listener == Some(client.listener) => Outcome::UnknownAsker,
+        None => Outcome::Other { may_forward: true },
+    };
+    match outcome {
+        Outcome::Answer(answer) => Some((answer, false)),
+        Outcome::Other { may_forward } => Some((zone.answer(name, wanted, rng), may_forward)),
+        Outcome::UnknownAsker => None,
+    }
 }
 
 impl ClientQuery {
     /// True if the client set the DO flag.
     pub(crate) fn wants_dnssec(&self) -> bool {
         self.edns.as_ref().is_some_and(|(dnssec_ok, _)| *dnssec_ok)
+    }
+
+    /// The question, and the flags that affect its answer.
+    pub(crate) fn key(&self) -> Option<Key> {
+        self.query.as_ref().map(|query| Key {
+            name: query.name().to_lowercase(),
+            kind: query.query_type(),
+            wants_dnssec: self.wants_dnssec(),
+            checking_disabled: self.head.checking_disabled,
+        })
     }
 
     /// Replaces an upstream NXDOMAIN for the name of a route. A failure stays one, or a stack could take the name of a
@@ -381,15 +452,17 @@ impl ClientQuery {
     fn opt(&self, code: ResponseCode) -> Vec<u8> {
         let Some((dnssec_ok, cookie)) = &self.edns else { return Vec::new() };
         let mut opt = opt_head(code, *dnssec_ok).to_vec();
-        let option = cookie.as_deref().unwrap_or_default();
-        let length = u16::try_from(option.len()).unwrap_or(0);
-        let total = if option.is_empty() { 0 } else { length + 4 };
-        opt.extend_from_slice(&total.to_be_bytes());
-        if !option.is_empty() {
-            opt.extend_from_slice(&10_u16.to_be_bytes());
-            opt.extend_from_slice(&length.to_be_bytes());
-            opt.extend_from_slice(option);
+        let cookie = cookie.as_deref().map(|cookie| (u16::from(EdnsCode::Cookie), cookie));
+        let echo = self.is_relayed.then_some((RELAYED, &[][..]));
+        let length = |bytes: &[u8]| u16::try_from(bytes.len()).unwrap_or(0).to_be_bytes();
+        let mut options = Vec::new();
+        for (code, data) in cookie.into_iter().chain(echo) {
+            options.extend_from_slice(&code.to_be_bytes());
+            options.extend_from_slice(&length(data));
+            options.extend_from_slice(data);
         }
+        opt.extend_from_slice(&length(&options));
+        opt.extend_from_slice(&options);
         opt
     }
 }

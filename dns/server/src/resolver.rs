@@ -14,6 +14,7 @@ use dunlin_gossip::time::millis;
 use dunlin_names::{Fqdn, MAX_PAYLOAD};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::Name;
+use hickory_proto::rr::rdata::opt::EdnsOption;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, UdpSocket};
@@ -41,6 +42,9 @@ pub(crate) const PORT: u16 = 53;
 /// A service may publish port 53 at a node's address, where this server listens too. That node's firewall sends queries
 /// with this value to the service, and the other queries of nodes to the server.
 pub const FORWARDED_DSCP: u8 = 7;
+/// The code of the empty EDNS option that marks a relayed query, and its reply. It is one for local use (RFC 6891
+/// section 9). Older releases ignore the option.
+pub(crate) const RELAYED: u16 = 65_301;
 
 /// An upstream resolver, optionally for one zone: `192.0.2.53`, `192.0.2.53:5353`, `corp.example=10.0.0.53`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,6 +105,8 @@ pub trait SocketSource: fmt::Debug + Send + Sync {
 pub(crate) struct Resolver {
     pub(crate) address: SocketAddr,
     sockets: Option<Arc<dyn SocketSource>>,
+    /// True for another node's server, to which queries are relayed.
+    is_node: bool,
     start: Instant,
     /// Failures since the last answer.
     failures: AtomicU32,
@@ -117,12 +123,23 @@ impl Resolver {
         Self {
             address,
             sockets,
+            is_node: false,
             start: Instant::now(),
             failures: AtomicU32::new(0),
             backoff_until: AtomicU64::new(0),
             plain_until: AtomicU64::new(0),
             permits: Semaphore::new(MAX_OUTSTANDING),
         }
+    }
+
+    /// The client for relayed queries to another node's server.
+    pub(crate) fn of_node(address: SocketAddr) -> Self {
+        Self { is_node: true, ..Self::new(address, None) }
+    }
+
+    /// Sends a query with EDNS, and keeps no record of a failure.
+    pub(crate) async fn query_once(&self, key: &Key, id: u16) -> Option<(Message, usize)> {
+        self.exchange_once(key, id, true).await
     }
 
     fn millis(&self, now: Instant) -> u64 {
@@ -167,7 +184,7 @@ impl Resolver {
     }
 
     async fn exchange_once(&self, key: &Key, id: u16, has_edns: bool) -> Option<(Message, usize)> {
-        let question = question(key, id, has_edns)?;
+        let question = question(key, id, has_edns, self.is_node)?;
         let (message, length) = timeout(TIMEOUT, self.by_udp(&question, key, id)).await.ok()??;
         if !message.truncation {
             return Some((message, length));
@@ -188,7 +205,7 @@ impl Resolver {
         // The two low bits of the field belong to ECN.
         let class = u32::from(FORWARDED_DSCP) << 2;
         let _optional = match self.address.ip() {
-            address if is_public(address) => Ok(()),
+            address if self.is_node || is_public(address) => Ok(()),
             IpAddr::V4(_) => socket.set_tos_v4(class),
             IpAddr::V6(_) => socket.set_tclass_v6(class),
         };
@@ -246,7 +263,7 @@ impl Resolver {
     }
 }
 
-fn question(key: &Key, id: u16, has_edns: bool) -> Option<Vec<u8>> {
+fn question(key: &Key, id: u16, has_edns: bool, is_relayed: bool) -> Option<Vec<u8>> {
     let mut message = Message::new(id, MessageType::Query, OpCode::Query);
     message.metadata.recursion_desired = true;
     message.metadata.checking_disabled = key.checking_disabled;
@@ -256,6 +273,9 @@ fn question(key: &Key, id: u16, has_edns: bool) -> Option<Vec<u8>> {
         message.metadata.authentic_data = true;
         let mut edns = Edns::new();
         edns.set_max_payload(MAX_PAYLOAD).set_version(0).set_dnssec_ok(key.wants_dnssec);
+        if is_relayed {
+            edns.options_mut().insert(EdnsOption::Unknown(RELAYED, Vec::new()));
+        }
         message.set_edns(edns);
     }
     message.to_vec().ok()

@@ -38,7 +38,6 @@ const AFTER_ERROR: Duration = Duration::from_millis(100);
 
 /// The state that all connections of a listener share.
 pub(crate) struct Tcp {
-    pub(crate) listener: IpAddr,
     pub(crate) shared: Arc<Shared>,
     pub(crate) tally: Arc<Tally>,
     /// The idle timeout. RFC 7766 section 6.2.3 recommends seconds.
@@ -77,6 +76,9 @@ impl Tcp {
         let mut buffer = vec![0; usize::from(u16::MAX)];
         let zone = shared.zone.load();
         let quick = zone.quick(question, client.is_tcp, shared.offers_recursion(), rng, &mut buffer)?;
+        if shared.is_miss(client, quick, &buffer) {
+            return None;
+        }
         self.tally.count_quick(quick);
         // The backlog charges an answer by its length, so free the spare capacity.
         buffer.truncate(quick.len);
@@ -185,6 +187,8 @@ async fn questions(
     answers: mpsc::Sender<QueuedAnswer>,
 ) {
     let backlog = Arc::new(Semaphore::new(BACKLOG));
+    let Ok(local) = read.local_addr() else { return };
+    let client = Client { address, listener: local.ip().to_canonical(), port: local.port(), is_tcp: true };
     let mut question = Vec::new();
     while let Ok(Ok(length)) = timeout(tcp.idle, read.read_u16()).await {
         if length > MAX_QUERY {
@@ -192,7 +196,6 @@ async fn questions(
         }
         question.resize(length.into(), 0);
         let Ok(Ok(_)) = timeout(tcp.idle, read.read_exact(&mut question)).await else { return };
-        let client = Client { address, listener: tcp.listener, is_tcp: true };
         let since = Instant::now();
         let Some(mut reservation) = Reservation::take(&backlog, &answers).await else { return };
         let sent = match tcp.answer(&question, client, &mut rng).await {

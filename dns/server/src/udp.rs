@@ -2,7 +2,7 @@
 //! thread that blocks in the kernel costs less per query than a task that a reactor wakes.
 
 use std::io::{self, PipeReader, PipeWriter, Write as _};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,7 +80,7 @@ pub(crate) fn open(address: SocketAddr, is_shared: bool, is_early: bool) -> io::
 
 /// The state of one UDP thread.
 pub(crate) struct Worker {
-    pub(crate) listener: IpAddr,
+    pub(crate) listener: SocketAddr,
     pub(crate) shared: Arc<Shared>,
     pub(crate) tally: Arc<Tally>,
     pub(crate) buckets: Buckets,
@@ -196,9 +196,11 @@ impl Worker {
             let slip = (verdict == Verdict::RedirectToTcp).then(|| redirect_to_tcp(question)).flatten();
             return slip.map_or(0, |bytes| copy(&bytes, buffer));
         }
-        let client = Client { address, listener: self.listener, is_tcp: false };
+        let listener = peer.local_ip().unwrap_or_else(|| self.listener.ip());
+        let client = Client { address, listener, port: self.listener.port(), is_tcp: false };
         if let Some(zone) = zone.filter(|_| self.shared.allows_quick(client))
             && let Some(quick) = zone.quick(question, false, self.shared.offers_recursion(), &mut self.rng, buffer)
+            && !self.shared.is_miss(client, quick, buffer)
         {
             self.tally.count_quick(quick);
             return quick.len;

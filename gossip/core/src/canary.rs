@@ -161,6 +161,8 @@ bugs! {
     GenerationReused = "generation-reused",
     /// Members that were never heard stay suspect forever, so their stale claims remain (P3).
     NeverHeardForgotten = "never-heard-forgotten",
+    /// An overloaded node takes its unread replies for silence, and declares healthy members down.
+    SuspicionsIgnoreLag = "suspicions-ignore-lag",
     // State.
     /// The last desired record to arrive wins, regardless of causality, so states diverge (P1).
     ArrivalDecides = "arrival-decides",
@@ -228,6 +230,8 @@ bugs! {
     StoppingNotCounted = "stopping-not-counted",
     /// A replica's wait on the ladder restarts at every check (P3).
     LadderRestarted = "ladder-restarted",
+    /// An overloaded node takes late claims for missing ones, and claims the same replicas (P7).
+    ClaimsIgnoreLag = "claims-ignore-lag",
     /// Current readiness decides between two claims, so owners with stale views both yield, or neither does (P5).
     LiveHealthDecides = "live-health-decides",
     /// A new claim does not raise the epoch, so only the node id orders claims made at different times.

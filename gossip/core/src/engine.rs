@@ -1,9 +1,9 @@
 //! The gossip engine: membership, replicated state and record spreading behind one `handle`.
 //!
 //! This file dispatches inputs. `packet` wraps SWIM packets, `frames` handles links, `walks` runs anti-entropy,
-//! `writes` makes records durable before they are visible, `stall` covers a full or hung disk, `roster` applies roster
-//! changes, and `upkeep` dials, syncs and collects garbage. Each call does bounded work: the rest waits in an inbox for
-//! an immediate deadline.
+//! `writes` makes records durable before they are visible, `stall` covers a full or hung disk, `lag` measures overload,
+//! `roster` applies roster changes, and `upkeep` dials, syncs and collects garbage. Each call does bounded work: the
+//! rest waits in an inbox for an immediate deadline.
 //!
 //! **Order within a call**: the input itself, the inbox, membership's packets and events, one persist request for all
 //! merged records, then frames as credit allows.
@@ -16,6 +16,7 @@ mod cold_start;
 mod config;
 mod frames;
 mod full_copy;
+mod lag;
 mod packet;
 mod roster;
 mod spread;
@@ -38,6 +39,7 @@ pub use config::{GossipConfig, Timing};
 use frames::Incoming;
 use full_copy::CopyProgress;
 pub use full_copy::copy_marker;
+use lag::Lag;
 use stall::DiskWatch;
 pub use stall::is_status;
 pub use stats::QueueDepths;
@@ -47,6 +49,7 @@ use walks::ActiveWalk;
 pub use writes::WriteError;
 use writes::{AfterPersist, WallClock};
 
+use crate::canary::{Bug, planted};
 use crate::contract::{
     Boot, DiskStall, GossipEvent, GossipInput, GossipOutputs, LinkId, MemberState, Notice, NoticeLevel, PersistOp,
     PersistSeq,
@@ -120,6 +123,8 @@ pub struct Gossip {
     rng: Rng,
     inbox: VecDeque<Incoming>,
     inbox_bytes: usize,
+    /// When a slice of the inbox was last processed.
+    inbox_at: Instant,
     /// Records that are merged but not yet pushed to peers.
     spread: Vec<(Record, Origin)>,
     /// When `spread` must be pushed; `Instant::MAX` while it is empty.
@@ -173,6 +178,7 @@ pub struct Gossip {
     /// The progress of the current full copy.
     copied: CopyProgress,
     disk: DiskWatch,
+    lag: Lag,
     disk_failed: bool,
     leaving: bool,
     /// The disk was stale and has been wiped. The engine accepts no records until the next boot.
@@ -213,6 +219,7 @@ impl Gossip {
             rng,
             inbox: VecDeque::new(),
             inbox_bytes: 0,
+            inbox_at: now,
             spread: Vec::new(),
             spread_due: Instant::MAX,
             spread_last: Instant::ZERO,
@@ -246,6 +253,7 @@ impl Gossip {
             proofs: BTreeMap::new(),
             copied: CopyProgress::default(),
             disk: DiskWatch::new(now),
+            lag: Lag::default(),
             disk_failed: false,
             leaving: roster.is_removed(me),
             disk_wiped: false,
@@ -266,7 +274,13 @@ impl Gossip {
 
     /// Handles one input and appends the resulting actions to `out`. Time must not go backwards.
     pub fn handle(&mut self, now: Instant, wall: Wall, input: GossipInput, out: &mut GossipOutputs) {
+        if let Some(due) = self.next_deadline() {
+            self.lag.record_start(now, due);
+        }
         self.keep_time(now, wall);
+        if !planted(Bug::SuspicionsIgnoreLag) {
+            self.membership.lag = self.input_lag(self.now);
+        }
         out.cost += 2;
         if self.disk_wiped && !matches!(input, GossipInput::Persisted(_) | GossipInput::PersistFailed(_)) {
             return;
@@ -277,7 +291,10 @@ impl Gossip {
             GossipInput::Frame { link, frame } => self.on_frame(link, frame),
             GossipInput::Credit { link, bytes } => self.links.credit(link, bytes),
             GossipInput::LinkUp { link, peer, inbound } => self.link_up(link, peer, inbound, out),
-            GossipInput::LinkDown { link, peer, reason: _ } => self.link_down(link, peer),
+            GossipInput::LinkDown { link, peer, reason: _ } => {
+                self.finish_frames(wall, link, out);
+                self.link_down(link, peer);
+            }
             GossipInput::Located { node } => self.on_located(node),
             GossipInput::Expelled { by } => self.on_expelled(wall, by, out),
             GossipInput::Facts(facts) => self.on_facts(wall, facts, out),
@@ -293,8 +310,9 @@ impl Gossip {
     /// to do, so cheap checks guard the steps.
     fn finish(&mut self, wall: Wall, out: &mut GossipOutputs) {
         self.state.correct_clock(wall);
-        if !self.inbox.is_empty() {
+        if self.inbox_due().is_some_and(|at| at <= self.now) {
             self.process_inbox(wall, out);
+            self.lag.record_queue(self.now, !self.inbox.is_empty());
         }
         if self.membership.next_deadline().is_some_and(|at| at <= self.now) {
             self.membership.tick(self.now);
@@ -363,11 +381,10 @@ impl Gossip {
         if self.disk_wiped {
             return None;
         }
-        if !self.inbox.is_empty() {
-            return Some(self.now);
-        }
+        let inbox = self.inbox_due().unwrap_or(Instant::MAX);
         let members = self.membership.next_deadline().unwrap_or(Instant::MAX);
-        Some(self.upkeep_at.min(self.spread_due).min(self.ops_due).min(self.tree.next_deadline()).min(members))
+        let spreading = self.spread_due.min(self.tree.next_deadline());
+        Some(self.upkeep_at.min(self.ops_due).min(spreading).min(inbox).min(members))
     }
 
     /// Merges a record, then reports, persists and forwards the resulting changes.

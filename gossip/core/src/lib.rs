@@ -28,6 +28,7 @@ pub mod limits;
 mod member;
 pub mod model;
 pub mod paged;
+pub mod peak;
 pub mod renewal;
 pub mod rng;
 pub mod small_map;

@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Instant;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::RosterEntry;
@@ -39,6 +40,8 @@ struct Peer {
     proven: bool,
     unanswered: u32,
     refused: usize,
+    /// The time and the source of its newest packet.
+    last_packet: Mutex<Option<(Instant, SocketAddr)>>,
 }
 
 impl Peer {
@@ -144,6 +147,7 @@ impl Book {
                 proven: false,
                 unanswered: 0,
                 refused: 0,
+                last_packet: Mutex::default(),
             });
             peer.public_key = public_key;
             peer.seal_key = entry.seal_key;
@@ -234,6 +238,21 @@ impl Book {
             let others = peer.addresses().filter(|a| Some(*a) != peer.current);
             Some(peer.current.into_iter().chain(others).collect())
         })
+    }
+
+    /// Records the newest packet of `node`.
+    pub(crate) fn record_packet(&self, node: NodeId, from: SocketAddr) {
+        self.read(|peers| {
+            if let Some(peer) = peers.get(&node) {
+                *peer.last_packet.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), from));
+            }
+        });
+        self.record_source(node, from);
+    }
+
+    /// The time and the source of a member's newest packet.
+    pub(crate) fn last_packet(&self, node: NodeId) -> Option<(Instant, SocketAddr)> {
+        self.read(|peers| *peers.get(&node)?.last_packet.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records that authentic, non-replayed traffic from `node` came from `from`.

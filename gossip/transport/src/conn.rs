@@ -114,6 +114,17 @@ pub(crate) fn is_stale_error(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == CloseReason::Stale.code())
 }
 
+/// True if the peer closed the connection with [`CloseReason::Refused`].
+pub(crate) fn is_refused_error(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == CloseReason::Refused.code())
+}
+
+/// True if the peer refused a handshake because it has too many in progress.
+pub(crate) fn is_overload_error(error: &ConnectionError) -> bool {
+    let refused = TransportErrorCode::CONNECTION_REFUSED;
+    matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == refused)
+}
+
 /// True if the peer rejected this node because its roster does not list it, or for another certificate error.
 pub(crate) fn is_unknown_error(error: &ConnectionError) -> bool {
     let unknown = TransportErrorCode::crypto(u8::from(UNKNOWN_ALERT));

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
@@ -39,21 +39,21 @@ use crate::{serve, vouch};
 /// Timeout of a dial, across all addresses.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one address when a peer has several.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a graceful close.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Concurrent inbound handshakes: in total, and per host.
 const MAX_HANDSHAKES: (usize, usize) = (256, 64);
 /// Concurrent joins: in total, and per host.
 const MAX_JOINS: (usize, usize) = (8, 2);
-/// Concurrent CA handovers.
+/// Concurrent CA handovers and questions about a duplicate.
 const MAX_HANDOVERS: usize = 8;
-/// Rate limit for join attempts per host.
+/// Rate limit for join attempts per host. Only those that fail count.
 const JOIN_RATE: Rate = Rate { burst: 30, every: Duration::from_secs(1) };
 
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
-enum DialError {
+pub(crate) enum DialError {
     #[error(transparent)]
     Net(#[from] NetError),
     #[error(transparent)]
@@ -83,8 +83,8 @@ pub struct NetConfig {
     pub credentials: Credentials,
     /// The generation of this boot. It must be on disk before the network starts.
     pub generation: Generation,
-    /// When the agent started. Of two duplicate nodes, the one that has run longer wins.
-    pub since: Instant,
+    /// When the agent had its first link, which the network records. Of two duplicate nodes, the earlier one wins.
+    pub since: Arc<OnceLock<Instant>>,
 }
 
 /// Counters since the start.
@@ -123,7 +123,7 @@ impl fmt::Debug for Net {
 pub(crate) struct Inner {
     pub(crate) me: NodeId,
     pub(crate) generation: Generation,
-    since: Instant,
+    since: Arc<OnceLock<Instant>>,
     pub(crate) keys: NodeKeys,
     credentials: RwLock<Credentials>,
     resolver: Arc<CertResolver>,
@@ -137,9 +137,10 @@ pub(crate) struct Inner {
     pub(crate) join_rate: HostRateLimiter,
     pub(crate) handover_rate: HostRateLimiter,
     socket: Arc<Socket>,
-    local: SocketAddr,
+    pub(crate) local: SocketAddr,
     pub(crate) client: quinn::ClientConfig,
     pub(crate) request_client: quinn::ClientConfig,
+    pub(crate) duplicate_client: quinn::ClientConfig,
     handover_client: quinn::ClientConfig,
     voucher_client: quinn::ClientConfig,
     tables: Mutex<Tables>,
@@ -175,6 +176,7 @@ impl Net {
         let socket = Socket::bind(bind, handler).map_err(|source| NetError::bind(bind, source))?;
         let server = tls::server(&resolver, &book)?;
         let client = tls::client(&resolver, &book)?;
+        let duplicate_client = tls::duplicate_client(&resolver, &book)?;
         let handover_client = tls::handover_client(&resolver, &book)?;
         let voucher_client = tls::voucher_client(&book)?;
         let endpoint = Endpoint::new_with_abstract_socket(
@@ -206,6 +208,7 @@ impl Net {
             local,
             request_client: tls::request_client(&client),
             client,
+            duplicate_client,
             handover_client,
             voucher_client,
             tables: Mutex::default(),
@@ -396,7 +399,7 @@ fn endpoint_config(keys: &NodeKeys) -> EndpointConfig {
 
 impl Inner {
     pub(crate) fn boot(&self) -> Boot {
-        Boot { generation: self.generation, uptime: self.since.elapsed() }
+        Boot { generation: self.generation, uptime: self.since.get().map_or(Duration::ZERO, Instant::elapsed) }
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
@@ -450,6 +453,7 @@ impl Inner {
         let id = LinkId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let peer = conn.peer;
         let link = Arc::new(Link::new(id, conn));
+        self.since.get_or_init(Instant::now);
         self.tables().links.insert(id, Arc::clone(&link));
         self.emit(NetEvent::LinkUp { link: id, peer, inbound }).await;
         let reason = link.run(send, recv, &self.events).await;
@@ -504,7 +508,7 @@ impl Inner {
         result
     }
 
-    async fn connect_as(
+    pub(crate) async fn connect_as(
         &self,
         client: &quinn::ClientConfig,
         peer: NodeId,

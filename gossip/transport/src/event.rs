@@ -78,6 +78,13 @@ pub enum NetEvent {
         /// The other agent's address.
         by: SocketAddr,
     },
+    /// An agent was told that another one runs as its node. One that stays out repeats its question while it waits.
+    TurnedAway {
+        /// Its node, which may be this one.
+        node: NodeId,
+        /// Its address.
+        at: SocketAddr,
+    },
     /// A member replied at an address that [`Net::locate_peer`](crate::Net::locate_peer) tried.
     Located {
         /// The member.

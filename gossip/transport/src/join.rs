@@ -20,7 +20,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::anchor::Anchor;
 use crate::authority::{Authority, Credentials, Voucher};
-use crate::conn::{CloseReason, explain, printable};
+use crate::conn::{CloseReason, explain, is_overload_error, is_refused_error, printable};
 use crate::error::NetError;
 use crate::keys::{KeyError, NodeKeys, node_id, verify_signature};
 use crate::message::{
@@ -101,6 +101,14 @@ pub enum JoinError {
     /// No seed replied.
     #[error("no host could be reached: {}; check the addresses given with --join, and that UDP is allowed", list(.0))]
     Unreachable(Vec<(String, String)>),
+    /// A seed replied, but did not decide. Most often, too many other hosts are joining.
+    #[error("{seed} is busy ({why}); try again later, or --join another member")]
+    Busy {
+        /// The seed that replied.
+        seed: String,
+        /// How the attempt ended.
+        why: String,
+    },
     /// The token has expired.
     #[error("{seed}: the join token has expired; create a new one with 'dunlin token create' on any member")]
     Expired {
@@ -158,6 +166,8 @@ pub(crate) enum ExchangeError {
     LeftQueue(ConnectionError),
     #[error("node {node:?} ('{name}') was not admitted: {why}")]
     NotAdmitted { node: NodeId, name: String, why: JoinRefusal },
+    #[error("the agent was too busy to decide on a join")]
+    Undecided,
     #[error("a join took too long")]
     TimedOut,
 }
@@ -175,7 +185,7 @@ pub struct Joined {
     pub roster_records: Vec<Vec<u8>>,
 }
 
-/// A join request from a node that has proved it owns its key. Dropping it refuses the join.
+/// A join request from a node that has proved it owns its key. Dropping it tells the node to try again.
 #[derive(Debug)]
 pub struct JoinAttempt {
     /// The source address.
@@ -298,8 +308,10 @@ pub(crate) async fn write_reply(
 
 /// Why the join through one host failed.
 enum Failure {
-    /// The host did not reply. Another one may.
+    /// The host did not reply, or the exchange broke off. Another host may reply.
     Unreachable(String),
+    /// The host replied, but did not decide. It may later.
+    Busy(String),
     /// The host belongs to another cluster. Another host may be in the right one.
     OtherCluster,
     /// The host refused. Another host may have newer state, such as a new token.
@@ -328,7 +340,7 @@ impl PacketHandler for Refusals {
 /// Joins a cluster through the first of `seeds` (`host:port`) that admits this node. Each call resolves the names.
 ///
 /// # Errors
-/// [`JoinError`] once all seeds have failed. A refusal takes precedence over unreachable seeds.
+/// [`JoinError`] once all seeds have failed. A refusal takes precedence over a busy seed, and that over the rest.
 pub async fn join(
     seeds: &[String],
     token: &JoinToken,
@@ -338,6 +350,7 @@ pub async fn join(
 ) -> Result<Joined, JoinError> {
     let mut unreachable = Vec::new();
     let mut other_cluster = None;
+    let mut busy = None;
     let mut refusal = None;
     let request = Request {
         version: VERSION,
@@ -369,6 +382,7 @@ pub async fn join(
             match attempt(address, token, me, &request).await {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Unreachable(why)) => unreachable.push((seed.clone(), why)),
+                Err(Failure::Busy(why)) => busy = Some(JoinError::Busy { seed: seed.clone(), why }),
                 Err(Failure::OtherCluster) => other_cluster = Some(JoinError::OtherCluster { seed: seed.clone() }),
                 Err(Failure::Refused(why)) => {
                     refusal = Some(refused(seed, why));
@@ -377,7 +391,7 @@ pub async fn join(
             }
         }
     }
-    Err(refusal.or(other_cluster).unwrap_or(JoinError::Unreachable(unreachable)))
+    Err(refusal.or(busy).or(other_cluster).unwrap_or(JoinError::Unreachable(unreachable)))
 }
 
 fn refused(seed: &str, refusal: JoinRefusal) -> JoinError {
@@ -429,6 +443,7 @@ async fn connect_and_join(
     let connection = match connected {
         Ok(Ok(connection)) => connection,
         Ok(Err(_)) if mismatch.load(Ordering::Relaxed) => return Err(Failure::OtherCluster),
+        Ok(Err(error)) if is_overload_error(&error) => return Err(Failure::Busy("too many handshakes at once".into())),
         Ok(Err(error)) => return unreachable(explain(&error)),
         Err(_) => return unreachable(format!("no answer within {} s", CONNECT.as_secs())),
     };
@@ -440,9 +455,22 @@ async fn connect_and_join(
 }
 
 /// Runs one step of the exchange. Each step has its own timeout, because the request may wait long in the queue.
-async fn with_timeout<T>(what: &str, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let late = |_| Err(Failure::Unreachable(format!("no {what} within {} s", TIMEOUT.as_secs())));
+async fn with_timeout<T>(
+    what: &str,
+    on_timeout: fn(String) -> Failure,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let late = |_| Err(on_timeout(format!("no {what} within {} s", TIMEOUT.as_secs())));
     tokio::time::timeout(TIMEOUT, step).await.unwrap_or_else(late)
+}
+
+/// Classifies an exchange that broke off. A busy host says so with its close code. Any other cause may be permanent.
+fn classify_error(connection: &Connection, error: ExchangeError) -> Failure {
+    let why = prefer_close_reason(connection, error);
+    match &why {
+        ExchangeError::Stream(StreamError::Connection(end)) if is_refused_error(end) => Failure::Busy(why.to_string()),
+        _ => Failure::Unreachable(format!("it answered, but the exchange broke off: {why}")),
+    }
 }
 
 async fn exchange(
@@ -451,7 +479,7 @@ async fn exchange(
     me: &NodeKeys,
     request: &Request,
 ) -> Result<Joined, Failure> {
-    let lost = |why: ExchangeError| Failure::Unreachable(prefer_close_reason(connection, why).to_string());
+    let lost = |why: ExchangeError| classify_error(connection, why);
     let bytes = Zeroizing::new(codec::encode(request));
     let signature = me.sign(&proof(connection, &bytes).map_err(lost)?).map_err(|error| lost(error.into()))?;
     let asking = async {
@@ -460,7 +488,7 @@ async fn exchange(
         write_message(&mut send, &signature).await?;
         Ok((read_message(&mut recv).await?, recv))
     };
-    let (head, mut recv) = with_timeout("decision", async { asking.await.map_err(lost) }).await?;
+    let (head, mut recv) = with_timeout("decision", Failure::Busy, async { asking.await.map_err(lost) }).await?;
     let malformed = |what: &str| Failure::Refused(JoinRefusal::Other(format!("its answer is malformed: {what}")));
     let (cluster, authority, authority_key, previous, certificate, records, vouchers) =
         match codec::decode_known(&head).map(|(answer, _)| answer) {
@@ -471,7 +499,7 @@ async fn exchange(
             Err(_) => return Err(malformed("it may be of a newer version")),
         };
     let reading = async { read_records(&mut recv, records).await.map_err(|error| lost(error.into())) };
-    let roster_records = with_timeout("complete answer", reading).await?;
+    let roster_records = with_timeout("complete answer", Failure::Unreachable, reading).await?;
     let authority = Authority::from_parts(&authority, &authority_key).map_err(|e| malformed(&e.to_string()))?;
     if cluster != token.cluster || authority.fingerprint() != token.fingerprint {
         return Err(Failure::OtherCluster);

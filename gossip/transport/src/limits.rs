@@ -82,6 +82,13 @@ impl HostRateLimiter {
         }
         buckets.entry(host).or_insert(Bucket { left: self.rate.burst, since: now }).take(self.rate, now)
     }
+
+    /// Returns the token that a call of [`Self::pass`] took.
+    pub(crate) fn refund(&self, host: Host) {
+        if let Some(bucket) = self.buckets.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&host) {
+            bucket.left = (bucket.left + 1).min(self.rate.burst);
+        }
+    }
 }
 
 /// A global concurrency limit with a smaller limit per host, so that one host cannot starve the others.

@@ -191,7 +191,7 @@ impl PacketHandler for Packets {
             Ok(opened) => {
                 self.counters.received.fetch_add(1, Ordering::Relaxed);
                 if opened.newest {
-                    self.book.record_source(opened.from, from);
+                    self.book.record_packet(opened.from, from);
                 }
                 self.emit(NetEvent::Packet { from: opened.from, bytes: opened.bytes });
             }

@@ -20,7 +20,7 @@ use crate::event::NetEvent;
 use crate::halves::{Guard, halves};
 use crate::handover;
 use crate::head::{self, Head};
-use crate::join::{self, ExchangeError, JoinRefusal};
+use crate::join::{self, ExchangeError};
 use crate::keys::certificate_key;
 use crate::limits::{Host, Permit, Reservation};
 use crate::message::{accept_stream, finish};
@@ -81,6 +81,9 @@ async fn receive(inner: Arc<Inner>, incoming: Incoming, permit: Permit) {
     }
     if protocol.as_deref() == Some(tls::VOUCHERS) {
         return receive_vouchers(&inner, &connection, from).await;
+    }
+    if protocol.as_deref() == Some(tls::DUPLICATE) {
+        return duplicate::answer(&inner, &connection, from).await;
     }
     match peer_of(&inner, &connection) {
         Some((peer, Err(why))) => {
@@ -163,7 +166,8 @@ async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr
         CloseReason::Refused.close(connection, "too many attempts to join at once; try again in a moment");
         ExchangeError::TooManyAttempts
     };
-    let reservation = inner.reserve_join(Host::of(connection)).ok_or_else(refuse)?;
+    let host = Host::of(connection);
+    let reservation = inner.reserve_join(host).ok_or_else(refuse)?;
     let (reply, decision) = oneshot::channel();
     let asking = async {
         let (send, mut recv) = accept_stream(connection).await?;
@@ -173,7 +177,11 @@ async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr
     // Read the request before taking a permit, so that a silent client blocks no other join.
     let asked = tokio::time::timeout(HEAD_TIMEOUT, asking).await;
     let (mut send, _recv, attempt) = asked.unwrap_or(Err(ExchangeError::NoRequest))?;
-    let _permit = reservation.acquire(QUEUE_TIMEOUT).await.ok_or_else(refuse)?;
+    let Some([host_permit, _permit]) = reservation.acquire(QUEUE_TIMEOUT).await else {
+        // This node was too slow, and has not checked the token.
+        inner.join_rate.refund(host);
+        return Err(refuse());
+    };
     if let Some(end) = connection.close_reason() {
         return Err(ExchangeError::LeftQueue(end));
     }
@@ -182,8 +190,16 @@ async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr
     let credentials = inner.credentials();
     let exchange = async {
         inner.emit(NetEvent::Join(attempt)).await;
-        let busy = |_| Err(JoinRefusal::Other("the agent is busy; try again".into()));
-        let decision = decision.await.unwrap_or_else(busy);
+        let Ok(decision) = decision.await else {
+            // A new node gives up after a refusal in the reply, but tries again after this close code.
+            CloseReason::Refused.close(connection, "its agent has not decided");
+            return Err(ExchangeError::Undecided);
+        };
+        if decision.is_ok() {
+            // The limits of an address are for strangers. Many hosts with a valid token may be behind one NAT.
+            inner.join_rate.refund(host);
+            drop(host_permit);
+        }
         let answering = async {
             join::write_reply(&mut send, &inner.keys, &credentials, node, &decision).await?;
             finish(&mut send, connection).await?;
@@ -239,16 +255,11 @@ async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, 
         Head::Overtaken(..) if conn.peer != inner.me => {
             CloseReason::Protocol.close(&conn.quinn, "that is for agents with the keys of this node");
         }
-        Head::Overtaken(generation, uptime) => {
-            let other = Boot { generation, uptime };
-            if let Some(event) = duplicate::compare_uptime(&conn, inner.boot(), other, &inner.packets.reporter) {
-                inner.emit(event).await;
-            }
+        Head::Overtaken(generation, uptime) => serve_duplicate(&inner, &conn, Boot { generation, uptime }).await,
+        Head::Link(generation) if conn.peer == inner.me => {
+            serve_duplicate(&inner, &conn, Boot { generation, uptime: Duration::ZERO }).await;
         }
-        Head::Link(generation) => {
-            if conn.peer == inner.me {
-                return duplicate::reject_duplicate(&conn, inner.generation, generation, &inner.packets.reporter);
-            }
+        Head::Link(_) => {
             if conn.linked.swap(true, Ordering::Relaxed) {
                 return CloseReason::Protocol.close(&conn.quinn, "a second link on one connection");
             }
@@ -258,6 +269,12 @@ async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, 
                 Err(_) => conn.unlink("the dialler waits for the link no more"),
             }
         }
+    }
+}
+
+async fn serve_duplicate(inner: &Inner, conn: &Conn, other: Boot) {
+    if let Some(event) = duplicate::compare_uptime(conn, inner.boot(), other) {
+        inner.emit(event).await;
     }
 }
 
@@ -272,7 +289,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::{CERTIFICATE_LIFETIME, Credentials, JoinError, JoinToken, Net, NetConfig, NodeKeys};
+    use crate::{CERTIFICATE_LIFETIME, Credentials, JoinError, JoinRefusal, JoinToken, Net, NetConfig, NodeKeys};
 
     async fn start(keys: &NodeKeys, credentials: &Credentials) -> (Net, mpsc::Receiver<NetEvent>) {
         let keys = keys.clone();
@@ -280,7 +297,7 @@ mod tests {
         let bind = SocketAddr::from(([127, 0, 0, 1], 0));
         let (sender, events) = mpsc::channel(64);
         let net =
-            Net::start(NetConfig { bind, keys, credentials, generation: Generation(1), since: Instant::now() }, sender)
+            Net::start(NetConfig { bind, keys, credentials, generation: Generation(1), since: Arc::default() }, sender)
                 .await
                 .unwrap();
         (net, events)

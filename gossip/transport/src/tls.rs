@@ -4,8 +4,9 @@
 //! are ignored; the dialler states which node it expects. TLS sessions are never resumed, because resumption would skip
 //! these checks after a removal.
 //!
-//! Any other peer may use only one protocol. A member with an expired certificate or a retired CA may request a
-//! handover. A new node may join, and a node missing from the roster may send vouchers, both without a certificate.
+//! Any other peer is limited to a small protocol. A member with an expired certificate or a retired CA may request a
+//! handover, or ask about a duplicate. A new node may join, and a node missing from the roster may send vouchers, both
+//! without a certificate.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +38,8 @@ use crate::keys::{NodeKeys, certificate_key};
 pub(crate) const MEMBER: &[u8] = b"dunlin/1";
 /// The ALPN protocol for fetching the current CA.
 pub(crate) const HANDOVER: &[u8] = b"dunlin-handover/1";
+/// The ALPN protocol for asking whether another agent runs as the dialler's node.
+pub(crate) const DUPLICATE: &[u8] = b"dunlin-duplicate/1";
 /// The ALPN protocol for joining.
 pub(crate) const JOIN: &[u8] = b"dunlin-join/1";
 /// The ALPN protocol with which a node that the roster does not list presents its vouchers.
@@ -317,16 +320,16 @@ fn config_error(error: impl fmt::Display) -> NetError {
     NetError::Keys(error.to_string())
 }
 
-/// The server configuration for all four protocols.
+/// The server configuration for all protocols.
 pub(crate) fn server(resolver: &Arc<CertResolver>, book: &Arc<Book>) -> Result<quinn::ServerConfig, NetError> {
-    // A stale certificate is enough for a handover. `serve` rejects it for everything else.
+    // A stale certificate is enough for a handover or a question about a duplicate. `serve` rejects it otherwise.
     let verifier = MemberVerifier::new(book, Verify::Key);
     let mut tls = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(config_error)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::clone(resolver) as Arc<dyn ResolvesServerCert>);
-    tls.alpn_protocols = vec![MEMBER.to_vec(), HANDOVER.to_vec(), JOIN.to_vec(), VOUCHERS.to_vec()];
+    tls.alpn_protocols = vec![MEMBER.to_vec(), HANDOVER.to_vec(), JOIN.to_vec(), VOUCHERS.to_vec(), DUPLICATE.to_vec()];
     tls.max_early_data_size = 0;
     tls.session_storage = Arc::new(NoServerSessionStorage {});
     tls.send_tls13_tickets = 0;
@@ -350,6 +353,14 @@ pub(crate) fn request_client(client: &quinn::ClientConfig) -> quinn::ClientConfi
 /// The client configuration for fetching the current CA from a member.
 pub(crate) fn handover_client(resolver: &Arc<CertResolver>, book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
     member_client(resolver, book, Verify::Key, HANDOVER)
+}
+
+/// The client configuration for asking about a duplicate. A copy that stays out renews no certificate.
+pub(crate) fn duplicate_client(
+    resolver: &Arc<CertResolver>,
+    book: &Arc<Book>,
+) -> Result<quinn::ClientConfig, NetError> {
+    member_client(resolver, book, Verify::Key, DUPLICATE)
 }
 
 fn member_client(

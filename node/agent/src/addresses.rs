@@ -9,6 +9,7 @@ use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::contract::AddressReport;
 use dunlin_drivers::{Drivers, Publisher, listen_address};
 use dunlin_gossip::model::HostAddresses;
+use dunlin_host::changes::NetworkChanges;
 use dunlin_transport::Net;
 use tokio::time::sleep;
 
@@ -17,7 +18,7 @@ use crate::identity::setup;
 use crate::settings::Settings;
 use crate::status::doctor;
 
-/// How often the host's addresses are read.
+/// How often the host's addresses are checked for changes.
 const POLL: Duration = Duration::from_secs(2);
 /// Containers are checked once in this many polls even if no address changed, because one may have been starting.
 const POLLS_PER_CHECK: u32 = 15;
@@ -92,8 +93,12 @@ pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: Soc
     let mut successor = None;
     let mut reported = None;
     let mut polls = 0_u32;
+    let mut changes = NetworkChanges::subscribe();
+    let mut interfaces = Vec::new();
     loop {
-        let interfaces = dunlin_host::interfaces();
+        if changes.needs_read() {
+            interfaces = dunlin_host::interfaces();
+        }
         let addresses: BTreeSet<IpAddr> = interfaces.iter().map(|(_, ip)| *ip).collect();
         interface = interfaces.iter().find(|(_, ip)| *ip == at).map(|(name, _)| name.clone()).or(interface);
         let listens_at = listen_address(at, settings.bind.ip());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::engines::{Inquiry, Limit, Report};
-use dunlin_drivers::Drivers;
+use dunlin_drivers::{Drivers, LogDefaults};
 use dunlin_peer::Query;
 use tokio::time::timeout;
 
@@ -45,6 +45,28 @@ fn judge_limits(unenforced: &[Limit]) -> CheckRow {
     row(Verdict::Warn, seen, remedy)
 }
 
+/// The doctor's check of whether services get the engine's default log driver. None if it does not answer.
+pub(crate) async fn check_logs(drivers: &Drivers) -> Option<CheckRow> {
+    if drivers.is_engine_podman() {
+        let seen = "services log to json-file: Podman's default log driver is not used".to_owned();
+        return Some(CheckRow { check: "logs".to_owned(), verdict: Verdict::Ok, seen, remedy: String::new() });
+    }
+    Some(judge_logs(&timeout(SURVEY_TIMEOUT, drivers.find_log_defaults()).await.ok()??))
+}
+
+fn judge_logs(defaults: &LogDefaults) -> CheckRow {
+    let check = "logs".to_owned();
+    let driver = &defaults.driver;
+    if defaults.is_readable() {
+        let seen = format!("new containers get the engine's default log driver, {driver}");
+        return CheckRow { check, verdict: Verdict::Ok, seen, remedy: String::new() };
+    }
+    let seen = format!("services log to json-file: `dunlin logs` cannot read the engine's default driver, {driver}");
+    let setting = if driver == "none" { "log-driver" } else { "cache-disabled" };
+    let remedy = format!("remove {setting} from Docker's daemon.json, or set `logging.driver` in the Compose file");
+    CheckRow { check, verdict: Verdict::Warn, seen, remedy }
+}
+
 /// Logs the engine's warnings as events, until the agent stops.
 pub(crate) async fn log_warnings(handle: LoopHandle, drivers: Arc<Drivers>) {
     loop {
@@ -55,6 +77,12 @@ pub(crate) async fn log_warnings(handle: LoopHandle, drivers: Arc<Drivers>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn doctor_warns_of_a_default_log_driver_that_services_do_not_get() {
+        let judge = |driver: &str| judge_logs(&LogDefaults { driver: driver.to_owned(), ..LogDefaults::default() });
+        assert_eq!([judge("journald").verdict, judge("none").verdict], [Verdict::Ok, Verdict::Warn]);
+    }
 
     #[test]
     fn doctor_warns_of_an_engine_without_memory_limits() {

@@ -11,6 +11,9 @@ use crate::identity::lock::LockError;
 use crate::identity::setup::SetupError;
 use crate::network::NetworkError;
 
+/// The choices of the operator of a duplicate node.
+const REMEDY: &str = "it stays out until you run `dunlin node separate` here to make it a node of its own, or stop the other agent and run `dunlin node resume` here";
+
 /// Why the agent did not start or has exited. Its workloads keep running, unless the node was removed or is a
 /// duplicate.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +58,7 @@ pub enum AgentError {
         source: std::io::Error,
     },
     /// Duplicate node: another agent runs on a copy of this data directory, or on its original.
-    #[error("duplicate node: an agent with this node's keys runs at {at}, so {} is a copy of its data directory; stop that agent permanently, or join as a new node with an empty --data-dir", .data.display())]
+    #[error("duplicate node: an agent with this node's keys runs at {at}, so {} is a copy of its data directory; {REMEDY}", .data.display())]
     Clone {
         /// The address of the other agent.
         at: SocketAddr,
@@ -63,7 +66,7 @@ pub enum AgentError {
         data: std::path::PathBuf,
     },
     /// Duplicate node that cannot be reached: peers keep reporting newer generations of this node.
-    #[error("duplicate node: peers keep reporting newer boots of this node, so {} is a copy of a data directory that an unreachable agent uses; stop that agent permanently, or join as a new node with an empty --data-dir", .data.display())]
+    #[error("duplicate node: peers keep reporting newer boots of this node, so {} is a copy of a data directory that an unreachable agent uses; {REMEDY}", .data.display())]
     Overtaken {
         /// This agent's data directory.
         data: std::path::PathBuf,

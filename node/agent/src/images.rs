@@ -30,7 +30,7 @@ const CANCEL_EVERY: Duration = Duration::from_secs(2);
 pub(crate) async fn maintain(handle: LoopHandle, store: Arc<ImageStore>, drivers: Arc<Drivers>) {
     tokio::join!(
         cache::maintain(Arc::clone(&store)),
-        copies::maintain(Arc::clone(&store)),
+        copies::maintain(Arc::clone(&store), drivers.faults().clone()),
         spares::maintain(Arc::clone(&store), Arc::clone(&drivers)),
         eviction::maintain(store, Arc::clone(&drivers)),
         crate::engines::log_warnings(handle.clone(), Arc::clone(&drivers)),

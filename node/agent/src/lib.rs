@@ -17,6 +17,7 @@ mod docker;
 mod engines;
 mod error;
 mod exec;
+mod faults;
 mod http;
 pub mod identity;
 mod images;

@@ -5,7 +5,6 @@ use dunlin_core::contract::{Request, SealedEdit, TrustEvent};
 use dunlin_core::registries::logins;
 use dunlin_drivers::Login;
 use dunlin_gossip::model::{RegistryLogin, Sealed};
-use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, codec};
 
 use crate::keyring::Keyring;
@@ -36,9 +35,9 @@ pub(crate) fn context(registry: &str, username: &str) -> Vec<u8> {
 }
 
 /// Encrypts a login into its record.
-pub(crate) fn seal(keyring: &Keyring, login: &Login, since: Wall) -> Option<RegistryLogin> {
+pub(crate) fn seal(keyring: &Keyring, login: &Login) -> Option<RegistryLogin> {
     let Sealed { authority, bytes } = keyring.seal(&context(&login.registry, &login.username), &login.password)?;
-    Some(RegistryLogin { username: login.username.clone(), since, authority, sealed: bytes })
+    Some(RegistryLogin { username: login.username.clone(), since: login.since, authority, sealed: bytes })
 }
 
 pub(crate) fn password_of(login: &RegistryLogin) -> Sealed {
@@ -78,7 +77,12 @@ impl Agent {
                 since_ms: login.since.0,
                 usable: password.is_some(),
             });
-            opened.extend(password.map(|password| Login { registry, username: login.username, password }));
+            opened.extend(password.map(|password| Login {
+                registry,
+                username: login.username,
+                password,
+                since: login.since,
+            }));
         }
         let events = self.logins.rows.as_ref().map(|before| changes(before, &rows)).unwrap_or_default();
         self.logins.rows = Some(rows);

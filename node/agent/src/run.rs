@@ -158,7 +158,7 @@ impl Agent {
             images,
             names,
             network,
-            events: EventLog::new(),
+            events: EventLog::new(me),
             counters: Counters::new(clock::wall()),
             upgrader,
             changes: Hub::new(),
@@ -217,6 +217,7 @@ impl Agent {
             }
             let pulse = Arc::clone(&self.pulse);
             let _turn = pulse.start_turn(what, [sources.net.len(), sources.calls.len()]);
+            self.node.note_backlog(began, !sources.net.is_empty());
             self.turn(wake);
             if let Some(report) = self.network.take_report(began) {
                 self.handle(Input::Paths(Box::new(report)));
@@ -294,6 +295,7 @@ impl Agent {
                 self.end = Some(End::Outlasted(by));
                 return;
             }
+            NetEvent::TurnedAway { node, at } => return self.on_turned_away(node, at),
             NetEvent::Stale { peer } => return self.on_stale(peer),
             NetEvent::Handover(request) => return self.hand_over(request),
             NetEvent::Request { peer, header, send, recv } => {

@@ -9,7 +9,7 @@ use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dunlin_core::Node;
 use dunlin_core::contract::{CurrentRecord, DriverEvent, NodeConfig, NodeEvent, Outputs};
@@ -22,7 +22,7 @@ use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
 use dunlin_host::clock;
-use dunlin_transport::{AgentPhase, Net, NetConfig};
+use dunlin_transport::{Net, NetConfig};
 use tokio::sync::mpsc;
 
 use crate::api::Api;
@@ -34,7 +34,8 @@ use crate::identity::certificates::{self, CertManager};
 use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::{self, Membership};
-use crate::identity::{lan, seeds};
+use crate::identity::standing::Standing;
+use crate::identity::{lan, seeds, turned_away};
 use crate::network::{self, Network};
 use crate::run::call::LoopHandle;
 use crate::run::{Agent, CallQueue, End, Parts, Sources, StopSignals, offending_record, read};
@@ -83,16 +84,12 @@ const MAX_LEFT_OUT: usize = 64;
 pub fn run(settings: Settings) -> Result<(), AgentError> {
     dns::handover::inherit();
     let mut lock = Some(DataLock::take(&settings.data_dir)?);
+    turned_away::refuse_start(&settings.data_dir)?;
     dunlin_host::open_files::raise();
     trial::reap_inherited_children();
     let ended = run_boots(&settings, &mut lock);
-    if let Err(error) = &ended
-        && let Some(other_host) = duplicate_node::duplicate_host(error)
-    {
-        // Log the error now and not only on exit, because workloads may take long to stop.
-        tracing::error!("{error}");
-        dns::handover::close_all();
-        duplicate_node::stop_workloads(&settings, other_host);
+    if let Err(error) = &ended {
+        turned_away::turn_away_if_duplicate(&settings, error);
     }
     ended
 }
@@ -103,32 +100,36 @@ fn run_boots(settings: &Settings, lock: &mut Option<DataLock>) -> Result<(), Age
     let pulse = pulse.map_err(|source| AgentError::System { what: "a thread", source })?;
     let mut stuck = watchdog::was_stuck();
     let mut left_out = BTreeSet::new();
-    let mut overtaken = OvertakeHistory::new(clock::now());
+    let mut overtaken = OvertakeHistory::default();
     let mut peer_addresses = PeerAddresses::default();
-    let since = Instant::now();
-    let mut asking = AgentPhase::Starting;
+    let mut standing = Standing::new(&settings.data_dir);
     let mut moved_to = None;
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| AgentError::System { what: "a runtime", source })?;
-        let past = EarlierBoots { since, asking, left_out: &left_out, moved_to: moved_to.take() };
+        let past = EarlierBoots { standing: &standing, left_out: &left_out, moved_to: moved_to.take() };
         let ended = runtime.block_on(agent(settings, &pulse, stuck.take(), &past, &mut peer_addresses));
-        asking = AgentPhase::Running;
+        standing.end_boot();
         // Tasks that are blocked on a file, a DNS lookup or a child process must not delay a restart or an exit.
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         match ended? {
             Ended::Stopped => return Ok(()),
             Ended::Restart => {}
-            Ended::Moved(address) => moved_to = Some(address),
+            Ended::Moved(address) => {
+                moved_to = Some(address);
+                // A machine that is cloned with its memory has its original's uptime, and differs only by this move.
+                standing = Standing::new(&settings.data_dir);
+            }
             Ended::Upgrade(trial) => {
                 *lock = None;
                 match trial.run() {
                     TrialEnd::Stopped => return Ok(()),
                     TrialEnd::Failed => *lock = Some(trial::relock(&settings.data_dir)?),
                 }
+                turned_away::refuse_start(&settings.data_dir)?;
             }
             Ended::Overtaken => {
-                if overtaken.record(clock::now()) {
+                if overtaken.record(clock::now(), standing.tolerance()) {
                     return Err(AgentError::Overtaken { data: settings.data_dir.clone() });
                 }
             }
@@ -145,10 +146,8 @@ fn run_boots(settings: &Settings, lock: &mut Option<DataLock>) -> Result<(), Age
 
 /// The facts that a boot needs about earlier boots of the same process.
 struct EarlierBoots<'a> {
-    /// When the process started.
-    since: Instant,
-    /// The role in the duplicate check. In the first boot, this agent is newer than any duplicate that it finds.
-    asking: AgentPhase,
+    /// This agent's claim to be the node, against a duplicate.
+    standing: &'a Standing,
     /// Records at which the core panicked.
     left_out: &'a BTreeSet<u64>,
     /// The host's new address, if it changed during the previous boot.
@@ -218,9 +217,11 @@ async fn agent(
     let copies = tokio::spawn(agent.copier().maintain());
     let backups = tokio::spawn(agent.backups().maintain());
     let usage = tokio::spawn(crate::usage::measure(&agent, settings.data_dir.clone()));
+    let faults = tokio::spawn(crate::faults::publish(&agent));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
+    tokio::spawn(past.standing.record_machine(settings.data_dir.clone(), at.ip()));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
     let (end, next) = tokio::select! {
         end = agent.run(&mut sources, &mut signals) => (end, None),
@@ -239,8 +240,9 @@ async fn agent(
     for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, copies, backups, usage] {
         task.abort();
     }
+    faults.abort();
     api.stop();
-    let ended = close(agent, end, settings, cluster, &elsewhere).await?;
+    let ended = close(agent, end, settings, cluster, &elsewhere, past.standing).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.
     let Some(name) = signals.pending() else { return Ok(next.unwrap_or(ended)) };
     tracing::info!("{name}: the agent stops; its workloads keep running");
@@ -266,7 +268,7 @@ async fn begin(
         keys: membership.keys.clone(),
         credentials: membership.credentials.clone(),
         generation: loaded.generation,
-        since: past.since,
+        since: past.standing.first_link(),
     };
     let net = Net::start(config, net_events).await?;
     let me = membership.keys.id();
@@ -274,20 +276,19 @@ async fn begin(
     // Check for a duplicate before sending anything: peers that learn of a newer generation would make the other agent
     // consider its disk stale. Check before adopting workloads too: the running keepers belong to the other data
     // directory, so here they would appear to be gone.
-    let entry = own_entry(&loaded.records, me);
-    let header = own_header(&loaded.records, me);
-    let pool = header.as_ref().and_then(|header| find_pool_address(settings, header));
-    let elsewhere = duplicate_node::own_addresses(settings, &net, entry, header, at);
-    duplicate_node::check(settings, &net, &elsewhere, past.asking).await?;
+    let elsewhere = duplicate_node::check_at_boot(settings, &net, &loaded.records, me, at, past.standing).await?;
+    let pool = own_header(&loaded.records, me).and_then(|header| find_pool_address(settings, &header));
 
     let (driver_events, driver_queue) = mpsc::channel(DRIVER_QUEUE);
     let resolvers = Arc::new(Resolvers::with_unknown_network(&settings.domain));
     let (names, drivers) =
         start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), pool, driver_events).await?;
+    drivers.faults().resume(own_header(&loaded.records, me).map(|header| header.agent_faults).unwrap_or_default());
 
     let (handle, agent_handle, calls) = CallQueue::new();
     let images = images::ImageStore::open(settings, me, net.clone(), handle.clone());
     drivers.set_image_store(images.clone());
+    drivers.set_log_options(network::dockerd::read_log_options);
     let api = Api::open(settings, me, net.clone(), handle.clone(), agent_handle.clone(), at)?;
     let (network, network_reports) =
         Network::start(settings, me, membership.credentials.cluster, at.ip(), &drivers).await?;
@@ -387,9 +388,12 @@ async fn close(
     settings: &Settings,
     cluster: ClusterId,
     elsewhere: &[SocketAddr],
+    standing: &Standing,
 ) -> Result<Ended, AgentError> {
     let duplicate_check = match &end {
-        End::DiskIsOld(_) => duplicate_node::check(settings, &agent.net, elsewhere, AgentPhase::Running).await,
+        End::DiskIsOld(_) => {
+            duplicate_node::check(settings, &agent.net, elsewhere, standing.phase_when_overtaken()).await
+        }
         End::Stopped | End::Fatal(_) | End::Outlasted(_) | End::Poisoned { .. } => Ok(false),
     };
     agent.net.close().await;
@@ -474,6 +478,7 @@ fn first_header(
         can_notify: true,
         can_leave_caches: true,
         can_forward_ports: true,
+        agent_faults: drivers.faults().list_lasting(),
         ..NodeHeader::named(name)
     }
 }

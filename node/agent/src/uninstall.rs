@@ -15,6 +15,7 @@ use dunlin_transport::{Credentials, NodeKeys};
 use crate::disk::{self, DiskError};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::SetupError;
+use crate::identity::{standing, turned_away};
 use crate::network::{self, RemovalError};
 
 /// The files and folders of a data directory that never hold a workload's data. `node/packaging/debian/postrm` repeats
@@ -23,6 +24,8 @@ pub const STATE_FILES: &[&str] = &[
     "keys",
     "state.redb",
     "twin",
+    turned_away::FOLDER,
+    standing::MACHINE_FILE,
     "dunlin.lock",
     "dunlin.sock",
     "arriving",
@@ -34,6 +37,7 @@ pub const STATE_FILES: &[&str] = &[
     "marked",
     "moves",
     "network",
+    "pulled",
     "upgrade",
     "watched",
 ];
@@ -73,12 +77,12 @@ pub enum UninstallError {
     },
 }
 
-fn system_error(path: &Path) -> impl Fn(io::Error) -> UninstallError {
+pub(crate) fn system_error(path: &Path) -> impl Fn(io::Error) -> UninstallError {
     move |source| UninstallError::System { path: path.to_owned(), source }
 }
 
 /// Locks the data directory. An agent that has closed its socket may still be removing its network.
-fn lock(data: &Path) -> Result<DataLock, UninstallError> {
+pub(crate) fn lock(data: &Path) -> Result<DataLock, UninstallError> {
     let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         match DataLock::take(data) {
@@ -143,6 +147,11 @@ fn remove_workloads(data: &Path) -> Result<(), UninstallError> {
 /// # Errors
 /// An agent is running, or a file cannot be deleted.
 pub fn delete_state(data: &Path) -> Result<Vec<PathBuf>, UninstallError> {
+    delete_state_except(data, &[])
+}
+
+/// Does the work of [`delete_state`], but spares the `spared` names of [`STATE_FILES`], and does not list them.
+pub(crate) fn delete_state_except(data: &Path, spared: &[&str]) -> Result<Vec<PathBuf>, UninstallError> {
     if !data.exists() {
         return Ok(Vec::new());
     }
@@ -151,19 +160,21 @@ pub fn delete_state(data: &Path) -> Result<Vec<PathBuf>, UninstallError> {
     let copies = data.join("files");
     let replicas = allocs.join(REPLICAS);
     let logs = entries(&allocs).into_iter().filter(|path| *path != replicas);
-    for path in logs.chain(STATE_FILES.iter().map(|name| data.join(name))) {
+    for path in logs.chain(STATE_FILES.iter().filter(|name| !spared.contains(name)).map(|name| data.join(name))) {
         delete(&path).map_err(system_error(&path))?;
     }
     let parents = [replicas.clone(), allocs.clone(), copies.clone(), data.join("journals"), data.to_owned()];
     for folder in [entries(&replicas), entries(&copies), parents.to_vec()].concat() {
         let _has_data = fs::remove_dir(folder);
     }
-    let others = entries(data).into_iter().filter(|path| *path != allocs && *path != copies).collect();
+    let is_spared = |path: &Path| spared.iter().any(|name| path.ends_with(name));
+    let others =
+        entries(data).into_iter().filter(|path| *path != allocs && *path != copies && !is_spared(path)).collect();
     Ok([entries(&replicas), entries(&copies), others].concat())
 }
 
 /// Deletes a file, link or folder, if it exists.
-fn delete(path: &Path) -> io::Result<()> {
+pub(crate) fn delete(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),

@@ -2,7 +2,9 @@
 
 use dunlin_core::contract::RequestRejection;
 pub use dunlin_core::query::ask::{CandidateRow, Explained, Taken};
-pub use dunlin_core::query::{AllocationRow, ExitRow, PastAllocationRow};
+pub use dunlin_core::query::{
+    AllocationRow, ExitRow, ExtendedAllocationRow, FirstStartFailureRow, ImageCheckRow, PastAllocationRow, PullRow,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +17,7 @@ routes! {
     GET "/v1/allocations" ListAllocations {
         /// Only those of this `stack/service`.
         service: Option<String>,
-    } -> Vec<AllocationRow>, Read, ReadersByRow;
+    } -> Vec<ExtendedAllocationRow>, Read, ReadersByRow;
 
     /// Ended allocations that this node has seen, newest first
     GET "/v1/allocations/past" ListPastAllocations -> Vec<PastAllocationRow>, Read, ReadersByRow, open_to_ui();

@@ -8,8 +8,8 @@ use dunlin_gossip::model::Role;
 use crate::content::Content;
 use crate::params::{Param, Params};
 use crate::{
-    access, addresses, backups, copies, definitions, events, health, http, images, network, nodes, notify, registries,
-    replicas, secrets, services, trust, updates, upgrade, volumes,
+    access, addresses, backups, copies, definitions, events, health, http, images, move_in, network, nodes, notify,
+    registries, replicas, secrets, services, trust, updates, upgrade, volumes,
 };
 
 /// The placeholder for the last segment of a path. The parameter `id` has its value.
@@ -223,6 +223,7 @@ pub(crate) fn declarations() -> impl Iterator<Item = &'static Declared> {
         services::ROUTES,
         trust::ROUTES,
         upgrade::ROUTES,
+        move_in::ROUTES,
         volumes::ROUTES,
         copies::ROUTES,
         backups::ROUTES,

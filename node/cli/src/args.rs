@@ -19,6 +19,7 @@ mod http;
 mod image;
 mod install;
 mod logs;
+mod move_in;
 mod network;
 mod node;
 mod notify;
@@ -57,8 +58,9 @@ pub(crate) use http::{Cert, CertAcme, CertDns, CertDnsAdd, Named, Route, RouteLo
 pub(crate) use image::Image;
 pub(crate) use install::{Generate, Install, Uninstall};
 pub(crate) use logs::Logs;
+pub(crate) use move_in::MoveIn;
 pub(crate) use network::Network;
-pub(crate) use node::{Node, NodeDrain, NodeEditOptions, NodeEntries};
+pub(crate) use node::{Node, NodeDrain, NodeEditOptions, NodeEntries, NodeSeparate};
 pub(crate) use notify::{Notify, NotifyAdd, NotifyFormat};
 pub(crate) use placement::{Explain, Plan, Whatif};
 pub(crate) use problems::Problems;
@@ -146,6 +148,7 @@ pub(crate) enum Command {
                       dunlin deploy -f compose.yaml --ack all\n  dunlin deploy -f compose.yaml --activate"
     )]
     Deploy(Deploy),
+    MoveIn(MoveIn),
     Compose(Box<compose::Compose>),
     /// Deploy and start services of this folder's project, as `dunlin compose up` does
     #[command(after_help = "Examples:\n  dunlin up -d\n  dunlin up -d --build web")]
@@ -210,7 +213,7 @@ pub(crate) enum Command {
     ///
     /// Several changes are evaluated together. Nothing in the cluster changes.
     #[command(
-        after_help = "Examples:\n  dunlin whatif --lose zone=b\n  dunlin whatif --lose node=oslo,bergen\n  dunlin whatif \
+        after_help = "Examples:\n  dunlin whatif --lose zone=b\n  dunlin whatif --lose-any --wait\n  dunlin whatif \
                       --drain node=oslo --add like=bergen,2\n  dunlin whatif --label oslo:disk=ssd --json"
     )]
     Whatif(Whatif),
@@ -511,7 +514,7 @@ pub(crate) struct Init {
 }
 
 /// Options that set how durable a write must be before the agent replies.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct Durability {
     /// Wait until N nodes, including this one, have the write on disk, or `all` [default: this node and one more, if
     /// there is one]
@@ -524,16 +527,9 @@ pub(crate) struct Durability {
     /// Exits with 3 if fewer nodes have the write than requested.
     #[arg(long, value_name = "N|all")]
     pub(crate) ack: Option<String>,
-    /// Give up waiting after this many seconds, at most 3600
-    #[arg(long, default_value_t = Self::default().timeout, value_name = "SECONDS")]
-    #[arg(value_parser = crate::times::parse_seconds(1..=3_600))]
-    pub(crate) timeout: u32,
-}
-
-impl Default for Durability {
-    fn default() -> Self {
-        Self { ack: None, timeout: 60 }
-    }
+    /// Give up waiting after this many seconds, at most 3600 [default: 60]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::times::parse_seconds(1..=3_600))]
+    pub(crate) timeout: Option<u32>,
 }
 
 /// `dunlin ps`

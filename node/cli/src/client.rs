@@ -118,6 +118,9 @@ fn missing_agent_hint(socket: &Path, own: &Path, root_dir: &Path) -> &'static st
     if own != root_dir && socket.starts_with(own) && root_dir.exists() {
         return "sudo dunlin ..., because the agent on this host runs as root";
     }
+    if socket.parent().is_some_and(dunlin_agent::identity::turned_away::is_turned_away) {
+        return "this host was turned away as a copy of a node: see `dunlin node separate --help`";
+    }
     if socket.parent().is_some_and(|folder| folder.join("keys").exists()) {
         return "try again if it is just starting; otherwise `systemctl start dunlin`, or `dunlin agent`";
     }

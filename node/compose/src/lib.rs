@@ -39,6 +39,7 @@ mod interpolate;
 mod layout;
 mod outline;
 mod parse;
+mod pre_start;
 mod resets;
 mod schema;
 #[cfg(test)]
@@ -56,3 +57,4 @@ pub use fields::{UnquotedVariable, is_reference, parse_constraint};
 pub use files::Proxies;
 pub use outline::{Outline, merge_uninterpolated, outline};
 pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, stack_name};
+pub use pre_start::find_step_owner;

@@ -9,6 +9,7 @@ use core::net::IpAddr;
 use dunlin_core::contract::secrets::ExternalUse;
 use dunlin_core::data::deploy::PathUse;
 use dunlin_core::images::PullPolicy;
+use dunlin_core::port_variable;
 use dunlin_core::validate::contradictions::{
     Part, are_exclusive, find_contradictions, service_name_error, stack_name_error,
 };
@@ -23,6 +24,7 @@ use crate::external;
 use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePlaces, UnquotedVariable};
 use crate::files::{self, InactiveServices, MergedProject, Proxies};
 use crate::interpolate::Variables;
+use crate::pre_start;
 use crate::schema::{self, Fields};
 use crate::tree::Node;
 use crate::value::{Member, Place, Value, quoted};
@@ -112,7 +114,8 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let mut log = Log::new(source.file);
     let folder = options.folder.map(ToString::to_string);
     let found = files::read(source, options, variables, reader, files::Interpolation::On, &mut log);
-    let project = found.and_then(|merged| {
+    let project = found.and_then(|mut merged| {
+        pre_start::add_jobs(&mut merged, &mut log);
         let builds = fields::builds(&merged, &mut log);
         let MergedProject { root, stack, inactive, paths, .. } = merged;
         Some((
@@ -192,13 +195,15 @@ fn read_document(
         return None;
     };
     let dunlin = fields.get("x-dunlin").and_then(|v| Fields::read(&schema::DUNLIN_TOP, v, log));
-    let waves = dunlin.and_then(|fields| fields::waves(fields.get("waves")?, log));
+    let waves = dunlin.as_ref().and_then(|fields| fields::waves(fields.get("waves")?, log));
+    let has_port_variable = dunlin.and_then(|fields| fields.get("port_variable")?.boolean(log));
     let volumes = fields.get("volumes").map(|v| fields::declarations(v, log)).unwrap_or_default();
     let networks = fields::Networks::read(fields.get("networks"), log);
     let order = Dependencies::read(services, inactive, log);
     let pulls = fields::pull_policies(services, log);
     let protect = fields::protection_levels(services, &volumes, log);
-    let services = read_services(services, name.as_ref(), (variables, &volumes, &order, &networks), log);
+    let services =
+        read_services(services, name.as_ref(), (variables, &volumes, &order, &networks), has_port_variable, log);
     Some((name, services, waves, pulls, protect))
 }
 
@@ -234,6 +239,7 @@ fn read_services(
     services: &Value<'_>,
     stack: Option<&StackName>,
     given: FileContext<'_>,
+    has_port_variable: Option<bool>,
     log: &mut Log<'_>,
 ) -> ParsedServices {
     let members = services.map(log, files::SERVICES);
@@ -254,7 +260,10 @@ fn read_services(
         let name = read_service_name(&member, &mut folded, log);
         let read = fields::service(&member, given, log);
         broken |= name.is_none() || read.is_none();
-        let Some(ParsedService { service, has_count, ports, rollout, places }) = read else { continue };
+        let Some(ParsedService { mut service, has_count, ports, rollout, places }) = read else { continue };
+        if let Some(is_on) = has_port_variable {
+            port_variable::choose(&mut service.spec, is_on);
+        }
         for port in &ports {
             warn_port_conflict(&member, &service, port, &mut publishers, log);
         }
@@ -270,6 +279,7 @@ fn read_services(
     fields::set_docker_views(services, &mut found, log);
     fields::link_peers(services, &mut found, log);
     fields::mark_together(&mut found);
+    pre_start::label_jobs(services, &mut found);
     let (_, _, order, _) = given;
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.

@@ -52,7 +52,7 @@ pub(crate) const TOP: Table = Table {
 
 /// `x-dunlin` at the top level.
 pub(crate) const DUNLIN_TOP: Table =
-    Table { name: "the top-level 'x-dunlin'", extensible: false, keys: &[("waves", Used)] };
+    Table { name: "the top-level 'x-dunlin'", extensible: false, keys: &[("port_variable", Used), ("waves", Used)] };
 
 /// `x-dunlin.waves`.
 pub(crate) const WAVES: Table = Table { name: "'waves'", extensible: false, keys: &[("first", Used), ("wait", Used)] };
@@ -126,6 +126,7 @@ pub(crate) const SERVICE: Table = Table {
         ("platform", Used),
         ("ports", Used),
         ("post_start", Used),
+        ("pre_start", Used),
         ("pre_stop", Used),
         ("privileged", Used),
         ("profiles", Used),
@@ -313,6 +314,7 @@ pub(crate) const DUNLIN: Table = Table {
         ("partition", Used),
         ("pids", Used),
         ("pinned_from", Used),
+        ("port_variable", Used),
         ("ports", Used),
         ("preemptible", Used),
         ("prefer", Used),

@@ -345,6 +345,8 @@ impl Node {
         let mut own = OwnAllocation::new(record, service, durability, now);
         own.was_ready =
             own.record.ready_once || failure::was_ready_at(self.snapshot(), &own.record.replica, own.record.revision);
+        own.has_run = own.was_ready;
+        own.end_pull();
         own.attempt = found.as_ref().map_or(own.record.restarts + 1, |f| f.attempt);
         let runs = found.as_ref().is_some_and(|f| f.exit.is_none());
         if stopping && !runs {

@@ -283,7 +283,7 @@ impl Node {
     pub fn handle(&mut self, now: Instant, wall: Wall, input: Input, out: &mut Outputs) {
         let before = out.list.len();
         let mut busy = true;
-        let mut is_probed = false;
+        let mut is_routine = false;
         match input {
             Input::Gossip(input) => {
                 if let GossipInput::PersistFailed(why) = &input {
@@ -300,8 +300,8 @@ impl Node {
             }
             Input::Request(id, asker, request) => self.on_request(id, &asker, *request, now, wall, out),
             Input::Driver(event) => {
-                is_probed = matches!(event, DriverEvent::Probed { .. });
-                busy = !is_probed;
+                is_routine = matches!(event, DriverEvent::Probed { .. } | DriverEvent::Used { .. });
+                busy = !is_routine;
                 self.on_driver(event, now, wall, out);
             }
             Input::Host(header) => {
@@ -312,13 +312,14 @@ impl Node {
             Input::Chains(verdicts) => self.view.set_chain_verdicts(verdicts),
             Input::Routes(report) => self.network.set_routes(*report),
             Input::Paths(report) => self.on_paths(*report),
+            Input::Faults(faults) => self.on_agent_faults(faults),
             Input::Floating(report) => self.on_floating(*report),
             Input::Move(report) => self.on_move_report(*report, now),
             Input::Copy(report) => match *report {
                 CopyReport::Inspected(group, copy) => self.failover.on_copy(group, copy, now),
                 CopyReport::SavingBefore(id, group, is_kept) => self.update_gate.on_report(id, group, is_kept, now),
                 CopyReport::SavedBefore(id, group, result) => self.update_gate.on_saved(id, group, result, now),
-                report => self.protector.on_report(report, now),
+                report => self.protector.on_report(&self.view, report, now),
             },
             Input::Notify(report) => self.on_notify_report(*report, now, wall, out),
             Input::Load(sample) => self.on_load(&sample, now, wall),
@@ -328,13 +329,18 @@ impl Node {
         busy |= self.wake.is_some_and(|at| at <= now);
         self.follow_cluster_clock(busy, now, wall);
         busy |= self.crons.is_due(wall);
-        if busy || is_probed || self.own_wake.is_some_and(|at| at <= now) {
+        if busy || is_routine || self.own_wake.is_some_and(|at| at <= now) {
             self.run_due_work(busy, now, wall, out);
             self.finish_call(now, wall, out);
             self.announce_map(before, out);
             self.config.at_hand.done();
         }
         self.counts.tally(out.list.get(before..).unwrap_or_default());
+    }
+
+    /// Tells the node whether packets or frames wait for it, which shows overload. Call it before each input.
+    pub fn note_backlog(&mut self, now: Instant, is_waiting: bool) {
+        self.gossip.note_backlog(now, is_waiting);
     }
 
     /// When to call `handle` with [`Input::Deadline`], unless another input arrives first.

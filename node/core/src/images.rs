@@ -5,8 +5,11 @@
 //! [`WRITTEN_LABEL`] keeps the reference as written.
 
 pub mod cache;
+pub mod check;
 pub mod eviction;
+pub mod found;
 pub mod origin;
+pub mod release;
 pub mod spares;
 pub mod stored;
 pub mod uploads;
@@ -23,6 +26,7 @@ use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
 pub use self::eviction::in_use;
+use crate::contract::RegistryRejection;
 use crate::data::deploy::apply::renew_dependents;
 use crate::text::listed;
 use crate::view::View;
@@ -121,6 +125,9 @@ pub enum Resolved {
         reason: String,
         /// True if the registry has answered that it has no such image, or none for this cluster.
         is_absent: bool,
+        /// True if the registry rejects the cluster's login. A node of 0.4.0 does not tell.
+        #[serde(default)]
+        is_login_rejected: bool,
     },
 }
 
@@ -192,6 +199,29 @@ impl Pinning {
         self.running_tag(name, image).map_or_else(of_others, |running| running.digest)
     }
 
+    /// Refuses a deploy with the policy `always` if the registry has answered, and has refused the image. The deploy
+    /// would otherwise succeed with the old one. A registry that does not answer stops no deploy.
+    ///
+    /// # Errors
+    /// The registry rejects the login, or no longer gives out a tag that the stack runs.
+    pub fn check_refusals(
+        &self,
+        services: &BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+        answers: &BTreeMap<Lookup, Resolved>,
+    ) -> Result<(), RegistryRejection> {
+        for (name, service) in services.iter().filter(|(name, _)| policies.get(*name) == Some(&PullPolicy::Always)) {
+            let Some(image) = unpinned(&service.spec).map(Reference::parse) else { continue };
+            let answer = self.lookup(name, image, policies.get(name)).and_then(|lookup| answers.get(&lookup));
+            if let Some(Resolved::Failed { reason, is_absent, is_login_rejected }) = answer
+                && (*is_login_rejected || (*is_absent && self.last_digest(name, image).is_some()))
+            {
+                return Err(RegistryRejection::PullRefused { image: image.tagged(), error: reason.clone() });
+            }
+        }
+        Ok(())
+    }
+
     /// Pins the services and returns the warnings. A lookup without an answer keeps the digest of the last deploy, so
     /// that a registry that is down changes no revision.
     pub fn apply(
@@ -213,7 +243,7 @@ impl Pinning {
                 Some(Resolved::Failed { reason, .. }) => (self.last_digest(name, image), Some(reason.as_str())),
                 None => (self.last_digest(name, image), None),
             };
-            let (Some(digest), Workload::Docker(container)) = (digest, &mut service.spec.workload) else {
+            let Some(digest) = digest else {
                 // Only the first deploy of a local image says that it has no digest. A failed lookup is always news.
                 let has_failed = lookup.is_some() && answer != Some(&Resolved::Built);
                 if has_failed || self.running_tag(name, image).is_none_or(|running| running.digest.is_some()) {
@@ -224,8 +254,7 @@ impl Pinning {
             if lookup.is_some() && !matches!(answer, Some(Resolved::Digest(_))) {
                 kept.entry(reason).or_default().insert(written.clone());
             }
-            container.image = format!("{}@{digest}", image.tagged());
-            service.spec.labels.insert(WRITTEN_LABEL.to_string(), written);
+            pin(&mut service.spec, &written, digest);
         }
         renew_dependents(services);
         // The deploy's own check already reports that no node has an engine.
@@ -235,6 +264,14 @@ impl Pinning {
         let mut warnings = warn(by_tag, "no registry digest for", "each node runs the image it has under that tag");
         warnings.extend(warn(kept, "no registry answers for", "the digest of the last deploy stays"));
         warnings
+    }
+}
+
+/// Gives a container the digest for the image that its file names as `written`.
+pub fn pin(spec: &mut ServiceSpec, written: &str, digest: &str) {
+    if let Workload::Docker(container) = &mut spec.workload {
+        container.image = format!("{}@{digest}", Reference::parse(written).tagged());
+        spec.labels.insert(WRITTEN_LABEL.to_string(), written.to_string());
     }
 }
 

@@ -204,6 +204,13 @@ impl AllocDirs {
         self.work(alloc).symlink_metadata().is_ok()
     }
 
+    /// True if an allocation has a container's configs and secrets. A process of an older release has a real `work`
+    /// directory too, with its data.
+    pub(crate) fn has_container_files(&self, alloc: AllocId) -> bool {
+        let has_spec = |attempt: &u32| !matches!(self.attempt(alloc, *attempt).join(SPEC).try_exists(), Ok(false));
+        self.has_private_directory(alloc) && !self.attempts(alloc).iter().any(has_spec)
+    }
+
     pub(crate) fn allocs(&self) -> impl Iterator<Item = AllocId> {
         entries(&self.root).filter_map(|name| AllocId::parse(&name))
     }
@@ -242,6 +249,19 @@ mod tests {
         assert!(dirs.log(alloc).exists() && !dirs.is_known(alloc));
         dirs.prune(0).unwrap();
         assert!(!dirs.alloc(alloc).exists());
+    }
+
+    #[test]
+    fn files_of_a_process_are_not_taken_for_a_containers() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = dirs(dir.path());
+        let [container, process, older_process] = [1, 2, 3].map(AllocId);
+        dirs.make(container, 1).unwrap();
+        dirs.make_linked(process, 1, "shop/web.1").unwrap();
+        fs::write(dirs.make(older_process, 1).unwrap().join(SPEC), "unreadable").unwrap();
+        assert!(dirs.has_container_files(container));
+        assert!(!dirs.has_container_files(process));
+        assert!(!dirs.has_container_files(older_process));
     }
 
     #[test]

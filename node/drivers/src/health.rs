@@ -7,12 +7,14 @@ use std::time::Duration;
 use dunlin_core::contract::{DriverEvent, HostReport};
 use dunlin_host::space::Space;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::Shared;
 
 /// The interval between two measurements of the disks.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between two questions for the engine's folders. A restart behind systemd's socket fails no ping.
+const FOLDERS_INTERVAL: Duration = Duration::from_secs(300);
 /// The interval between two checks of the runtime. Each makes Docker run two programs.
 const RUNTIME_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -50,14 +52,17 @@ async fn is_full(dir: &Path, was_full: bool) -> bool {
     Space::measure(dir).await.is_some_and(|space| space.is_full(was_full))
 }
 
-/// Asks the engine for the folders of its data, once after each of its starts.
+/// Asks the engine for the folders of its data, after each of its starts and from time to time.
 async fn find_engine_dirs(drivers: &Weak<Shared>, found: watch::Sender<Vec<PathBuf>>) {
-    let mut is_asked = false;
+    let mut due = Instant::now();
     while let Some(engine) = drivers.upgrade().map(|shared| Arc::clone(&shared.engine)) {
-        is_asked &= engine.client().is_ok();
-        if !is_asked && let Ok(description) = engine.describe().await {
+        if engine.client().is_err() {
+            due = Instant::now();
+        } else if Instant::now() >= due
+            && let Ok(description) = engine.describe().await
+        {
             found.send_replace(description.list_folders());
-            is_asked = true;
+            due = Instant::now() + FOLDERS_INTERVAL;
         }
         sleep(DISK_INTERVAL).await;
     }

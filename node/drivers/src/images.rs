@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_core::contract::Rejection;
+use dunlin_gossip::id::NodeId;
 use dunlin_images::{Digest, Entry, Password, Store};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -23,6 +24,9 @@ pub trait ImageSource: Debug + Send + Sync {
     /// Lists an image as in transfer until the result is dropped.
     fn mark_in_transfer(&self, digest: &str) -> Box<dyn Send>;
 
+    /// The progress of an image that is in transfer.
+    fn read_transfer(&self, digest: &str) -> Option<Transfer>;
+
     /// Gets an image from other nodes, unless this node has it.
     fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Rejection>>;
 
@@ -34,6 +38,12 @@ pub trait ImageSource: Debug + Send + Sync {
 
     /// Writes an image as an archive that the engine loads under `local_name`.
     fn write_archive(&self, image: Digest, local_name: String) -> BoxFuture<'_, Result<Archive, Rejection>>;
+
+    /// Evicts images from the engine if its disk is filling, and returns the bytes that are free there afterwards.
+    fn prepare_engine(&self) -> BoxFuture<'_, u64>;
+
+    /// Evicts images from the engine after `free` bytes were not enough for an image. True if there is more room.
+    fn relieve_full_engine<'a>(&'a self, image: &'a str, free: u64) -> BoxFuture<'a, bool>;
 
     /// True if the node shares the images that it pulls from registries, and uses those of its peers.
     fn is_cache_on(&self) -> bool;
@@ -56,6 +66,19 @@ pub trait ImageSource: Debug + Send + Sync {
     ) -> BoxFuture<'a, Result<Entry, Rejection>>;
 }
 
+/// How much of an image has arrived at the store, or at the peer that pulls it for this node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Transfer {
+    /// The peer that pulls the image from its registry, until that peer has it.
+    pub puller: Option<NodeId>,
+    /// The bytes that have arrived.
+    pub done_bytes: u64,
+    /// The size of the image, as far as it is known.
+    pub total_bytes: u64,
+    /// A counter that changes as long as that peer makes progress.
+    pub activity: u64,
+}
+
 /// The address and the password of the store's loopback registry.
 #[derive(Clone, Debug)]
 pub struct RegistryEndpoint {
@@ -75,6 +98,12 @@ pub enum PullAnswer {
     Working {
         /// A counter that changes as long as its engine makes progress.
         activity: u64,
+        /// The bytes of the image that it has downloaded.
+        #[serde(default)]
+        done_bytes: u64,
+        /// The size of the image, as far as it knows.
+        #[serde(default)]
+        total_bytes: u64,
     },
     /// Its cache is off, its disk is nearly full, or its engine is down. Another node may pull.
     Declined,

@@ -10,6 +10,7 @@
 mod blocking;
 mod cgroup;
 mod container;
+mod faults;
 mod files;
 mod health;
 mod images;
@@ -29,6 +30,7 @@ mod signal;
 mod tasks;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +45,7 @@ use container::engine::Engine;
 pub use container::engine::LOOKUP_TIMEOUT;
 pub use container::engine::{Login, SocketOffers};
 use container::guard::Guards;
+pub use container::logging::{LogDefaults, ReadLogOptions};
 pub use container::moves::RenamedData;
 pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};
@@ -53,9 +56,10 @@ use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy, Workload};
 use dunlin_host::gpus::Gpu;
+pub use faults::Faults;
 use files::AllocDirs;
 use futures_util::StreamExt;
-pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint};
+pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint, Transfer};
 pub use keeper::memory::release_free_heap;
 use keeper::mounts;
 pub use logs::LogQuery;
@@ -71,7 +75,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 pub use usage::Meter;
 
-/// The maximum number of concurrent command probes. HTTP and TCP probes cost only a socket and are not limited.
+/// The maximum number of concurrent command probes, apart from those that follow a late one. HTTP and TCP probes cost
+/// only a socket and are not limited.
 const MAX_PROBES: usize = 64;
 /// Time beyond a probe's timeout for finding its target and killing a command that runs too long. The core waits half a
 /// second beyond the timeout.
@@ -138,6 +143,9 @@ struct Shared {
     /// True once adoption is complete and the task table accepts commands.
     is_open: watch::Sender<bool>,
     probes: Semaphore,
+    /// The allocations whose last probe began too late to count. Their next one does not wait for a turn,
+    /// because hung commands may hold all turns for ever.
+    late_probes: Mutex<BTreeSet<AllocId>>,
     sessions: Arc<Semaphore>,
     events: mpsc::Sender<DriverEvent>,
     runtime: Handle,
@@ -190,12 +198,14 @@ impl Drivers {
             table: Mutex::new(TaskTable::new()),
             is_open: watch::Sender::new(false),
             probes: Semaphore::new(MAX_PROBES),
+            late_probes: Mutex::default(),
             sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
             events,
             runtime: Handle::current(),
         });
         shared.runtime.spawn(adopt_and_monitor(Arc::downgrade(&shared)));
         shared.runtime.spawn(health::watch_host(Arc::downgrade(&shared), data_dir));
+        shared.runtime.spawn(container::engine::verify_logins(Arc::downgrade(&shared.engine)));
         shared.runtime.spawn(measure(Arc::downgrade(&shared)));
         shared.runtime.spawn(container::implicit::watch(Arc::downgrade(&shared)));
         Ok(Self { shared })
@@ -213,7 +223,9 @@ impl Drivers {
             DriverCommand::Fetch { alloc, image, may_pull } => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
-                    let outcome = shared.engine.fetch(&image, may_pull).await;
+                    let fetch = shared.engine.fetch(&image, may_pull);
+                    let outcome =
+                        shared.engine.report_pulls(alloc, vec![image.clone()], shared.events.clone(), fetch).await;
                     shared.emit(DriverEvent::Fetched { alloc, image, outcome }).await;
                 });
             }
@@ -271,6 +283,12 @@ impl Drivers {
                 tracing::debug!(?failure, "cannot fetch shipped files ahead of a takeover");
             }
         }
+    }
+
+    /// The lasting faults of this agent, which `dunlin problems` shows.
+    #[must_use]
+    pub fn faults(&self) -> &Faults {
+        &self.shared.engine.faults
     }
 
     /// The drivers that are currently available.
@@ -354,6 +372,7 @@ async fn adopt_and_monitor(drivers: Weak<Shared>) {
         polls = polls.wrapping_add(1);
         if is_up && (changed || polls.is_multiple_of(POLLS_PER_SWEEP)) {
             shared.remove_unknown().await;
+            shared.forget_abandoned().await;
         }
         if changed && is_up {
             tracing::info!("the container engine is available");
@@ -449,6 +468,7 @@ impl Shared {
                 return;
             }
         };
+        self.engine.review_faults(&found).await;
         self.engine.remove_revived(&found).await;
         let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
             let known = self.table().kind(found.alloc) == Some(DriverKind::Docker);
@@ -503,11 +523,11 @@ impl Shared {
                 Err(why) => ProbeOutcome::Failed(probe::one_line(&why)),
             };
         }
+
+        let was_late = self.late_probes.lock().unwrap_or_else(PoisonError::into_inner).remove(&alloc);
+        let needs_turn = matches!(probe, Probe::Command(_)) && !was_late;
         let tried = tokio::time::timeout(time_limit.saturating_add(PROBE_MARGIN), async {
-            let _turn = match probe {
-                Probe::Command(_) => Some(self.probes.acquire().await),
-                Probe::Http { .. } | Probe::Tcp { .. } => None,
-            };
+            let _turn = if needs_turn { Some(self.probes.acquire().await) } else { None };
             if matches!(probe, Probe::Command(_)) {
                 let dirs = self.exec.dirs.clone();
                 let look = move || {
@@ -521,7 +541,16 @@ impl Shared {
             }
             probe::run(probe, &target, time_limit).await
         });
-        tried.await.unwrap_or_else(|_| ProbeOutcome::Failed(format!("no answer within {time_limit:?}")))
+        if let Ok(outcome) = tried.await {
+            return outcome;
+        }
+
+        // A probe times out by itself. So this one began late and has not had its time, which is not the workload's
+        // fault. A failure would restart healthy replicas on an overloaded host.
+        let mut late_probes = self.late_probes.lock().unwrap_or_else(PoisonError::into_inner);
+        late_probes.retain(|other| self.table().kind(*other).is_some());
+        late_probes.insert(alloc);
+        ProbeOutcome::Unknown
     }
 }
 

@@ -33,8 +33,15 @@ const MARGIN: Duration = Duration::from_secs(5);
 /// The wait for a container after SIGTERM, and again after SIGKILL. A guess: only the core knew its grace period.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Stops all workloads, and returns once each has exited or has survived SIGKILL. `other` is the other agent's address.
-pub async fn stop_workloads(data: &Path, cluster: ClusterId, node: NodeId, resolvers: Arc<Resolvers>, other: IpAddr) {
+/// Stops all workloads, and returns once each has exited or has survived SIGKILL. `other` is the other agent's address,
+/// if that is known.
+pub async fn stop_workloads(
+    data: &Path,
+    cluster: ClusterId,
+    node: NodeId,
+    resolvers: Arc<Resolvers>,
+    other: Option<IpAddr>,
+) {
     let dirs = match open_dirs(data, cluster, node) {
         Ok(dirs) => dirs,
         Err(error) => {
@@ -102,8 +109,8 @@ async fn connect_keeper(dir: &Path) -> Option<Link> {
     None
 }
 
-async fn stop_containers(engine: &Engine, other: IpAddr) {
-    if dunlin_host::has_address(other) || !engine.ping(engine::PING_TIMEOUT).await {
+async fn stop_containers(engine: &Engine, other: Option<IpAddr>) {
+    if other.is_some_and(dunlin_host::has_address) || !engine.ping(engine::PING_TIMEOUT).await {
         return;
     }
     match engine.list(None).await {
@@ -178,7 +185,7 @@ mod tests {
             dirs,
             Default::default(),
         );
-        stop_containers(&engine, Ipv4Addr::LOCALHOST.into()).await;
+        stop_containers(&engine, Some(Ipv4Addr::LOCALHOST.into())).await;
         assert!(timeout(RETRY, docker.accept()).await.is_err(), "the engine is not contacted");
     }
 }

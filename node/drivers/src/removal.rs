@@ -79,7 +79,7 @@ async fn remove_containers(engine: &Engine) -> Option<Vec<String>> {
     engine.implicit.protect(BTreeSet::new());
     engine.clean_up_volumes().await;
     engine.remove_holder_image().await;
-    engine.release_images(async { Some(BTreeSet::new()) }).await;
+    engine.remove_retention_tags().await;
     Some(containers.iter().map(|container| format!("container {:.12}", container.id)).collect())
 }
 

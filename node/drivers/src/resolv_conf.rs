@@ -18,6 +18,16 @@ pub(crate) struct ResolvConf {
     pub(crate) options: Vec<String>,
 }
 
+impl ResolvConf {
+    /// Adds options in place of those with the same names. Of two, glibc would take the last and musl the first.
+    pub(crate) fn set_options<'a>(&mut self, options: impl IntoIterator<Item = &'a String>) {
+        for option in options {
+            self.options.retain(|held| held.split(':').next() != option.split(':').next());
+            self.options.push(option.clone());
+        }
+    }
+}
+
 impl fmt::Display for ResolvConf {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.servers.iter().try_for_each(|server| writeln!(f, "nameserver {server}"))?;

@@ -26,6 +26,7 @@ use pool::PoolServers;
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::timeout;
 
+use crate::container::dns::DnsSettings;
 use crate::resolv_conf::{ResolvConf, search, servers};
 
 /// How long the start of a workload waits for the first probe.
@@ -37,6 +38,17 @@ const OPTIONS: [&str; 2] = ["ndots:1", "timeout:3"];
 const MAX_LINE: usize = 254;
 /// The environment variable that overrides the search path in glibc.
 const SEARCH_VARIABLE: &str = "LOCALDOMAIN";
+
+/// The defaults of the engine's own settings, which a container's `dns`, `dns_search` and `dns_opt` replace one by one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct EngineDns {
+    /// `dns`.
+    pub servers: Vec<IpAddr>,
+    /// `dns-search`.
+    pub search: Vec<String>,
+    /// `dns-opts`.
+    pub options: Vec<String>,
+}
 
 /// An agent's knowledge of the name servers in the service network.
 #[derive(Debug, Default)]
@@ -69,6 +81,10 @@ struct Found {
     here: Option<IpAddr>,
     /// The address at which processes query this node.
     for_processes: Option<IpAddr>,
+    /// The address at which containers on the host's network query this node, if they need other resolvers than
+    /// processes.
+    for_host_network: Option<IpAddr>,
+    engine: EngineDns,
     /// Where this node listens.
     listens: Vec<SocketAddr>,
     /// The host's search path. Set only if the host's first resolver knows the cluster's zone, because that resolver is
@@ -150,6 +166,21 @@ impl Resolvers {
         self.found().for_processes = Some(address);
     }
 
+    /// Sets the engine's defaults, and the address at which containers on the host's network get its resolvers.
+    pub fn set_engine(&self, engine: EngineDns, for_host_network: Option<IpAddr>) {
+        self.clients.add_search_domains(&engine.search);
+        let mut found = self.found();
+        found.engine = engine;
+        found.for_host_network = for_host_network;
+        drop(found);
+        self.elsewhere.send_modify(|_| {});
+    }
+
+    /// The engine's defaults.
+    pub fn engine(&self) -> EngineDns {
+        self.found().engine.clone()
+    }
+
     /// Sets or clears the address of another node's server on port 53.
     pub fn set_second_server(&self, address: Option<IpAddr>) {
         self.elsewhere.send_if_modified(|known| replace(known, address) != address);
@@ -220,16 +251,26 @@ impl Resolvers {
         let mut found = self.found();
         let knows_us = servers(text).first().is_some_and(|first| answers || is_ours(&found.listens, *first));
         found.host = knows_us.then(|| search(text));
-        // systemd-resolved writes a dot for none. A domain in the zone would make another stack's bare names resolve.
-        let zone = format!(".{}", self.zone);
-        let is_outside = |domain: &String| !format!(".{}", domain.to_ascii_lowercase()).ends_with(&zone);
-        let domains = search(text).into_iter().map(|domain| domain.trim_end_matches('.').to_owned());
-        found.host_domains = domains.filter(|domain| !domain.is_empty() && is_outside(domain)).collect();
+        found.host_domains = self.select_outside_domains(&search(text));
+        self.clients.add_search_domains(&found.host_domains);
     }
 
-    /// The host's search domains outside the cluster's zone.
-    pub fn host_domains(&self) -> Vec<String> {
-        self.found().host_domains.clone()
+    fn select_outside_domains(&self, domains: &[String]) -> Vec<String> {
+        // A dot stands for no domain. A domain in the zone would make another stack's bare names resolve.
+        let zone = format!(".{}", self.zone);
+        let is_outside = |domain: &String| !format!(".{}", domain.to_ascii_lowercase()).ends_with(&zone);
+        let domains = domains.iter().map(|domain| domain.trim_end_matches('.').to_owned());
+        domains.filter(|domain| !domain.is_empty() && is_outside(domain)).collect()
+    }
+
+    /// The search domains of a container in the service network that has no `dns_search`: the engine's, or the host's.
+    pub fn default_domains(&self) -> Vec<String> {
+        let found = self.found();
+        if found.engine.search.is_empty() {
+            found.host_domains.clone()
+        } else {
+            self.select_outside_domains(&found.engine.search)
+        }
     }
 
     fn search(&self, stack: &StackName) -> String {
@@ -292,23 +333,39 @@ impl Resolvers {
         let (here, elsewhere) = if let Some(pool) = found.pool.servers_of(alloc) {
             (pool.here.or(found.here), pool.elsewhere)
         } else if options.contains(&ContainerOption::HostNetwork) {
-            (found.for_processes.or(found.here), elsewhere)
+            (found.for_host_network.or(found.for_processes).or(found.here), elsewhere)
         } else {
             (found.here, elsewhere)
         };
         let mut conf = self.conf(here?, elsewhere, stack);
-        // Outside the service network a service has no address until it is ready, and glibc would go on to `db.lan`.
         let is_member = found.pool.servers().is_some_and(|pool| {
             pool.attached.contains(&alloc)
                 || (options.contains(&ContainerOption::HostNetwork) && pool.here.and(found.for_processes).is_some())
         });
-        // As in Docker, `dns_search` replaces the host's domains.
-        if is_member && !options.iter().any(|option| matches!(option, ContainerOption::DnsSearch(_))) {
-            for domain in &found.host_domains {
+        let engine = found.engine.clone();
+        drop(found);
+
+        let own = DnsSettings::of(options);
+        if !own.servers.is_empty() {
+            // Drop the second server: that node does not know this container's `dns`, and would use its own upstreams.
+            conf.servers.truncate(1);
+        }
+        if !own.search.is_empty() {
+            self.clients.add_search_domains(own.search);
+            // Docker reads a dot as "no search domain".
+            conf.search.extend(own.search.iter().filter(|domain| *domain != ".").cloned());
+        } else if is_member || !engine.search.is_empty() {
+            for domain in self.default_domains() {
                 if format!("search {} {domain}", conf.search.join(" ")).len() <= MAX_LINE {
-                    conf.search.push(domain.clone());
+                    conf.search.push(domain);
                 }
             }
+        }
+        if own.options.is_empty() {
+            // With `ndots:0`, musl would not search the stack's domain. `rotate` would alternate between two nodes.
+            conf.set_options(engine.options.iter().filter(|option| !matches!(option.as_str(), "ndots:0" | "rotate")));
+        } else {
+            conf.set_options(own.options);
         }
         Some(conf)
     }
@@ -419,6 +476,35 @@ mod tests {
         resolvers.found().pool = Pool::Known(PoolServers { here: "10.99.1.1".parse().ok(), ..PoolServers::default() });
         assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal", "lan"]);
         assert_eq!(search(&[]), ["shop.dunlin.internal"]);
+    }
+
+    #[test]
+    fn engine_s_settings_replace_the_host_s_and_each_key_of_a_service_replaces_the_engine_s() {
+        let texts = |words: &str| words.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let resolvers = Resolvers::new("dunlin.internal");
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        resolvers.set_process_server("127.74.5.3".parse().unwrap());
+        resolvers.found().pool = Pool::Known(PoolServers { attached: [AllocId(1)].into(), ..PoolServers::default() });
+        resolvers.read_host(&[], "search lan");
+        let options = texts("ndots:0 rotate timeout:1 use-vc");
+        let engine = EngineDns { search: texts("corp.example"), options, ..EngineDns::default() };
+        resolvers.set_engine(engine, "127.74.5.2".parse().ok());
+        let conf = |alloc, options: &[ContainerOption]| {
+            let conf = resolvers.conf_for_container(AllocId(alloc), &shop(), options).unwrap();
+            [conf.servers, conf.search[1..].to_vec(), conf.options].concat().join(" ")
+        };
+        assert_eq!(conf(1, &[]), "172.17.0.1 corp.example ndots:1 timeout:1 use-vc");
+        assert_eq!(conf(2, &[ContainerOption::HostNetwork]), "127.74.5.2 corp.example ndots:1 timeout:1 use-vc");
+        assert_eq!(conf(1, &[ContainerOption::DnsSearch(texts("own"))]), "172.17.0.1 own ndots:1 timeout:1 use-vc");
+        assert_eq!(
+            conf(1, &[ContainerOption::DnsOptions(texts("ndots:2"))]),
+            "172.17.0.1 corp.example timeout:3 ndots:2"
+        );
+        let process = resolvers.conf_for_process(&shop()).unwrap().to_string();
+        assert_eq!(process, "nameserver 127.74.5.3\nsearch shop.dunlin.internal\noptions ndots:1 timeout:3\n");
+
+        resolvers.set_engine(EngineDns { search: texts("."), ..EngineDns::default() }, None);
+        assert_eq!(conf(1, &[]), "172.17.0.1 ndots:1 timeout:3");
     }
 
     #[test]

@@ -87,6 +87,16 @@ impl TaskTable {
         Some(NewTask { alloc, kind, inbox })
     }
 
+    /// Returns a task that removes a container's files, unless the allocation has one. A start then waits for it.
+    pub(crate) fn forget_unknown_container(&mut self, alloc: AllocId) -> Option<NewTask> {
+        if self.tasks.contains_key(&alloc) {
+            return None;
+        }
+        let inbox = self.register(alloc, DriverKind::Docker);
+        self.dispatch(alloc, TaskCommand::Forget);
+        Some(NewTask { alloc, kind: DriverKind::Docker, inbox })
+    }
+
     /// Marks an allocation as ended for good, and returns the allocation to forget, if any. A process is forgotten at
     /// once, since its log stays. Removing a container deletes its output, so the latest containers are kept.
     pub(crate) fn clear(&mut self, alloc: AllocId) -> Option<AllocId> {

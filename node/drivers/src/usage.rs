@@ -1,14 +1,16 @@
 //! Measures the resource usage of allocations. It comes from control groups or, without them, from the keeper's
-//! descendants. For containers it comes from the engine. Only this node's core receives it.
+//! descendants or the container engine. Only this node's core receives it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dunlin_data::ControlGroup;
 use dunlin_gossip::model::{AllocId, DriverKind, Resources};
 use futures_util::{StreamExt as _, stream};
 
+use crate::container::main_process::WatchedContainer;
 use crate::files::AllocDirs;
 use crate::keeper::record::{self, STARTED, StartRecord};
 use crate::{Drivers, Shared};
@@ -71,14 +73,28 @@ impl Shared {
         let mut known = self.table().all();
         known.retain(|(alloc, _)| is_wanted(alloc));
         meter.retain(&known.iter().map(|(alloc, _)| *alloc).collect());
-        let of = |kind| known.iter().filter(|(_, is)| *is == kind).map(|(alloc, _)| *alloc).collect::<Vec<_>>();
+        let processes = known.iter().filter(|(_, kind)| *kind == DriverKind::Exec).map(|(alloc, _)| *alloc).collect();
+        let mut containers = self.engine.watches.list();
+        containers.retain(|container| is_wanted(&container.alloc));
+
         let dirs = self.exec.dirs.clone();
-        let processes = of(DriverKind::Exec);
-        let sampled = tokio::task::spawn_blocking(move || sample_processes(&dirs, processes)).await;
+        let read = move || {
+            let mut samples = sample_processes(&dirs, processes);
+            let mut hidden = Vec::new();
+            for container in containers {
+                match find_groups(&container) {
+                    Some(groups) => samples.extend(sample_groups(&groups).map(|sample| (container.alloc, sample))),
+                    None => hidden.push(container),
+                }
+            }
+            (samples, hidden)
+        };
+        let (sampled, hidden) = tokio::task::spawn_blocking(read).await.unwrap_or_default();
+
         let mut add = |(alloc, sample)| Some((alloc, meter.add_sample(alloc, sample, Instant::now())?));
-        let mut used: Vec<_> = sampled.unwrap_or_default().into_iter().filter_map(&mut add).collect();
-        let samples = stream::iter(of(DriverKind::Docker))
-            .map(|alloc| async move { Some((alloc, self.engine.sample_usage(alloc).await?)) })
+        let mut used: Vec<_> = sampled.into_iter().filter_map(&mut add).collect();
+        let samples = stream::iter(hidden)
+            .map(|container| async move { Some((container.alloc, self.engine.sample_usage(&container.id).await?)) })
             .buffer_unordered(MAX_SAMPLING)
             .take_until(tokio::time::sleep(timeout));
         used.append(&mut samples.filter_map(|sample| std::future::ready(sample.and_then(&mut add))).collect().await);
@@ -86,21 +102,33 @@ impl Shared {
     }
 }
 
+/// The control groups that count a container's usage. None if the agent does not see them.
+fn find_groups(container: &WatchedContainer) -> Option<Vec<PathBuf>> {
+    match ControlGroup::find(container.pid?, &container.id).ok()? {
+        ControlGroup::V2(folder) => Some(vec![folder]),
+        ControlGroup::V1(freezer) => {
+            let root = Path::new("/sys/fs/cgroup");
+            let name = freezer.strip_prefix(root.join("freezer")).ok()?;
+            let groups = ["memory", "cpuacct"].map(|controller| root.join(controller).join(name));
+            groups.iter().all(|group| group.is_dir()).then(|| groups.to_vec())
+        }
+    }
+}
+
 /// Samples these control groups. None if they do not report usage.
 pub(crate) fn sample_groups(groups: &[PathBuf]) -> Option<Sample> {
     let number = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
-    let field = |path: PathBuf, name: &str| {
-        let text = fs::read_to_string(path).ok()?;
+    let field = |text: &str, name: &str| {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok())
     };
     let cpu = |dir: &PathBuf| {
-        let new = || field(dir.join("cpu.stat"), "usage_usec");
+        let new = || field(&fs::read_to_string(dir.join("cpu.stat")).ok()?, "usage_usec");
         new().or_else(|| number(dir.join("cpuacct.usage")).map(|ns| ns / 1_000))
     };
     let memory = |dir: &PathBuf| {
         let held = number(dir.join("memory.current")).or_else(|| number(dir.join("memory.usage_in_bytes")))?;
-        let detail = |name| field(dir.join("memory.stat"), name);
-        let cache = detail("total_inactive_file").or_else(|| detail("inactive_file")).unwrap_or(0);
+        let details = fs::read_to_string(dir.join("memory.stat")).unwrap_or_default();
+        let cache = field(&details, "total_inactive_file").or_else(|| field(&details, "inactive_file")).unwrap_or(0);
         Some(held.saturating_sub(cache))
     };
     Some(Sample { cpu_us: groups.iter().find_map(cpu)?, memory_bytes: groups.iter().find_map(memory)? })

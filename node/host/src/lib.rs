@@ -2,6 +2,7 @@
 //!
 //! In a container, the cgroup's limits count and not the machine's. Otherwise the node would overcommit.
 
+pub mod changes;
 pub mod clock;
 pub mod floating;
 pub mod gpus;
@@ -9,6 +10,7 @@ pub mod hook;
 pub mod load;
 pub mod lookup;
 pub mod open_files;
+pub mod patience;
 pub mod sockets;
 pub mod space;
 

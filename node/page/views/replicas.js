@@ -43,6 +43,8 @@ export function sortByUrgency(replicas) {
 export function stateOf(row) {
   const { phase, restarts, exit_code: code } = row;
   if (isLooping(row) || (restarts > 0 && ['pending', 'starting'].includes(phase))) return 'restarting';
+  const healthy = row.image_check?.healthy;
+  if (phase === 'running' && healthy != null) return healthy ? 'healthy' : 'unhealthy';
   return phase === 'exited' && code === 0 ? 'succeeded' : phase;
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the bytes on a real stream between two nodes on loopback.
 
 use std::future::{pending, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::id::{Generation, NodeId};
@@ -46,7 +46,8 @@ async fn start_node(keys: NodeKeys, credentials: Credentials) -> (Net, PeerChang
     let (events, mut queue) = mpsc::channel(64);
     let certificate = credentials.certificate.to_vec();
     let bind = ([127, 0, 0, 1], 0).into();
-    let config = NetConfig { bind, keys: keys.clone(), credentials, generation: Generation(1), since: Instant::now() };
+    let config =
+        NetConfig { bind, keys: keys.clone(), credentials, generation: Generation(1), since: Default::default() };
     let net = Net::start(config, events).await.unwrap();
     tokio::spawn(async move {
         let router = router();

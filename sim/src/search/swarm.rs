@@ -6,6 +6,7 @@
 //! invariant by itself within a bounded time. A scenario depends on nothing but its seed.
 
 mod features;
+mod overload;
 
 use dunlin_core::jobs::cron::parse;
 use dunlin_gossip::model::{
@@ -106,6 +107,7 @@ pub(crate) fn draw(seed: u64, most_hosts: u32) -> Scenario {
     add_global_job(&mut scenario, Seed(seed).split("chores").rng());
     add_undo(&mut scenario, Seed(seed).split("undone").rng());
     add_cluster_ports(&mut scenario, Seed(seed).split("cluster ports").rng());
+    overload::add(&mut scenario, Seed(seed).split("overload").rng());
     scenario
 }
 

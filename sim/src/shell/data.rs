@@ -277,7 +277,7 @@ impl World {
                 | CopyCommand::Stop(_)
                 | CopyCommand::SaveAges(_)
                 | CopyCommand::SaveHorizon(_)
-                | CopyCommand::Prepare { .. }
+                | CopyCommand::Prepare(_)
                 | CopyCommand::PrepareStarts(_)
                 | CopyCommand::WriteNotes { .. },
             ) => return,

@@ -263,6 +263,7 @@ impl World {
         let now = host.clock.local(self.now);
         let wall = host.clock.wall(self.now);
         let Some(node) = host.node.as_mut() else { return };
+        node.note_backlog(now, !host.backlog.is_empty());
         let outputs = &mut self.outputs;
         // A node that panics is dropped and never read again, as in the real agent.
         if let Err(why) = catch_unwind(AssertUnwindSafe(|| node.handle(now, wall, input, outputs))) {

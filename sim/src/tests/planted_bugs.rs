@@ -98,8 +98,15 @@ fn write_list(found: BTreeMap<String, Run>) {
 /// - `LossUnheeded` needs a suspended host, and the sweep has none.
 /// - `SyncSkipped` needs a missed push that nothing else repairs. Its story has two hosts and a seed for that.
 /// - `GrantedEpochsForgotten` needs all clocks to be set back by more than ten minutes.
-const STORY_ONLY: [Bug; 5] =
-    [Bug::DrainedStays, Bug::ReplacedForgotten, Bug::LossUnheeded, Bug::SyncSkipped, Bug::GrantedEpochsForgotten];
+/// - `SuspicionsIgnoreLag` needs an overload under which the limits on surplus moves do not hold.
+const STORY_ONLY: [Bug; 6] = [
+    Bug::DrainedStays,
+    Bug::ReplacedForgotten,
+    Bug::LossUnheeded,
+    Bug::SyncSkipped,
+    Bug::GrantedEpochsForgotten,
+    Bug::SuspicionsIgnoreLag,
+];
 
 /// Returns the bugs that `DUNLIN_CANARY` names, or else all that the sweep covers.
 fn chosen() -> Vec<Bug> {

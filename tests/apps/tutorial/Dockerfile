@@ -1,5 +1,5 @@
 # Debian's WordPress and MariaDB, with the variables, volumes and ports of the official images in the tutorial.
-FROM debian-blog AS mariadb
+FROM debian-mariadb AS mariadb
 COPY mariadb.sh /
 VOLUME /var/lib/mysql
 EXPOSE 3306

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use dunlin_gossip::model::MAX_VOTERS;
 use dunlin_sim::Sample;
 use dunlin_sim::scenario::Scenario;
 
@@ -14,11 +15,15 @@ use super::plan::{Operation, Step};
 use super::watch::{Agreement, Events, StaleAnswers, now_ms};
 use crate::cluster::Cluster;
 use crate::netns::{LossCounters, Network, RelayCounters};
+use crate::query;
+use crate::wait::until;
 
 /// The polling interval for pending measurements. The simulator uses the same one.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the cluster idles before the clock starts, so that view exchanges and first syncs are over.
 const IDLE_BEFORE_START: Duration = Duration::from_secs(10);
+/// The timeout for the choice of voters. Twenty agents need less than two minutes.
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The measurements of one run on real agents.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +55,9 @@ pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun
     let network = Network::with_relay(nodes, scenario.network.clone(), seed);
     let cpus = scenario.capacity.cpu_milli / 1_000;
     let memory = scenario.capacity.memory_bytes >> 20;
-    let cluster = Cluster::with(nodes, Some(network), [&cpus.to_string(), &format!("{memory}M")]);
+    // Agents rebalance by default, and simulated nodes only if the scenario says so.
+    let options = ["--rebalance", &scenario.rebalance.to_string()];
+    let cluster = Cluster::build(nodes, Some(network), [&cpus.to_string(), &format!("{memory}M")], &options);
     let mut harness = Harness::new(cluster, scenario.clone());
     let mut run = TimedRun {
         events: Events::default(),
@@ -60,6 +67,7 @@ pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun
     };
     run.events.follow(&harness);
     harness.start();
+    wait_for_voters(&harness);
     run.wait_until(&mut harness, Instant::now() + IDLE_BEFORE_START);
 
     let before = Counts::of(&harness);
@@ -82,6 +90,18 @@ pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun
     }
     harness.settle("the end");
     real
+}
+
+/// Waits until the cluster has all its voters, as a simulated one has from the start. A new cluster adds them one by
+/// one, and each change spreads more frames than a crash does.
+fn wait_for_voters(harness: &Harness) {
+    let most = harness.size().min(MAX_VOTERS);
+    let wanted = if most.is_multiple_of(2) { most - 1 } else { most };
+    until("all voters", VOTERS_TIMEOUT, || {
+        let status = query::agent(&harness.cluster, 0, "status")?;
+        let voters = status["voters"].as_array().map_or(0, Vec::len);
+        if voters == wanted { Ok(()) } else { Err(format!("{voters} of {wanted} voters")) }
+    });
 }
 
 /// The state of a timed run.

@@ -140,7 +140,7 @@ const FIGURES: [Figure; 14] = [
     },
     Figure {
         name: "frames",
-        limit: within(0.5, 600.0),
+        limit: within(0.3, 600.0),
         why: "batching of records varies; a simulation's first change goes down all its new links",
         simulated: |o, _| vec![number(o.counts.frames)],
         real: |r, _| vec![number(r.counts.frames)],
@@ -161,7 +161,7 @@ const FIGURES: [Figure; 14] = [
     },
     Figure {
         name: "bytes_per_node_s",
-        limit: within(0.5, 100.0),
+        limit: within(0.3, 100.0),
         why: "QUIC's own acknowledgements and keep-alives are an estimate in the simulator",
         simulated: |o, _| vec![number(o.bytes_per_node_s.p50)],
         real: |r, _| vec![number(median(r.bytes_per_node_s.clone()))],

@@ -1,10 +1,12 @@
-//! Checks that a service can publish port 53, at the addresses where dunlin's own DNS listens too.
+//! Checks which name servers answer: a service that publishes port 53 beside dunlin's own DNS, the engine's, and the
+//! host's.
 
 use std::net::Ipv4Addr;
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Machine, Site, can_run};
 use dunlin_tests::wait::until;
+use nix::sys::signal::Signal;
 
 use super::support::{expect, server};
 
@@ -59,6 +61,63 @@ fn published_port_53_serves_the_lan_and_the_hosts_while_nodes_still_reach_dunlin
         expect(replica, &vec![ANSWER], || client.resolve("printer.home.example"));
         expect("a service's name", &1, || client.resolve("plain").len());
     }
+}
+
+#[test]
+fn containers_resolve_names_by_the_engine_s_settings_at_both_of_their_servers() {
+    if !can_run("containers_resolve_names_by_the_engine_s_settings_at_both_of_their_servers") {
+        return;
+    }
+    let site = Site::new(2);
+    let [first, second] = &site.hosts[..] else { unreachable!("there are two hosts") };
+    // The engine's server and the hosts' give different addresses to every name.
+    let of_hosts = Ipv4Addr::new(192, 0, 2, 1);
+    for (machine, answer) in [(&site.laptop, ANSWER), (&site.switch, of_hosts)] {
+        machine.start_daemon("dns", &["dnsmasq", "--no-daemon", "--no-resolv", &format!("--address=/#/{answer}")]);
+    }
+    for host in &site.hosts {
+        host.write("/etc/resolv.conf", format!("nameserver {}\n", site.switch.address));
+    }
+    site.form_cluster();
+    first.stop("engine", Signal::SIGTERM);
+    let settings = first.sh("mkdir -p /etc/docker; cat /etc/docker/daemon.json || echo {}");
+    let mut settings: serde_json::Value = settings.parse().unwrap();
+    settings["dns"] = vec![site.laptop.address.to_string()].into();
+    settings["dns-search"] = vec!["corp.example"].into();
+    first.write("/etc/docker/daemon.json", settings.to_string());
+    first.start_engine();
+    site.wait_for_engines();
+    let services = [server("web", "h1", ""), server("beside", "h1", "network_mode: host").replace(":80", ":8080")];
+    first.deploy("shop", &format!("services:\n{}", services.concat()));
+
+    let [web, beside] =
+        ["shop/web.1", "shop/beside.1"].map(|replica| until(replica, TIMEOUT, || first.container(replica)));
+    for client in [&web, &beside] {
+        expect("an outside name", &vec![ANSWER], || client.resolve("nas.corp.example"));
+        let conf = client.run(&["cat", "/etc/resolv.conf"]).unwrap();
+        assert!(conf.contains("search shop.dunlin.internal corp.example\n"), "{conf}");
+    }
+    let services = beside.resolve("web.shop.dunlin.internal");
+    assert_eq!(services.len(), 1, "a container on the host's network finds services without published ports");
+    expect_answer(first, &format!("@{} web.shop.dunlin.internal", second.address), services[0]);
+
+    let other = until("a second name server", TIMEOUT, || {
+        let conf = web.run(&["cat", "/etc/resolv.conf"])?;
+        let other = conf.lines().filter_map(|line| line.strip_prefix("nameserver ")).nth(1).map(str::to_owned);
+        other.ok_or(conf)
+    });
+    let expect_from_other = |address: Ipv4Addr| {
+        until(&format!("{address} from the second server"), TIMEOUT, || {
+            let output = web.run(&["nslookup", "-type=a", "nas.corp.example", &other])?;
+            if output.contains(&format!("Address: {address}")) { Ok(()) } else { Err(output) }
+        });
+    };
+    expect_from_other(ANSWER);
+    expect_answer(first, &format!("@{} nas.corp.example", second.address), of_hosts);
+    first.signal("agent", Signal::SIGSTOP);
+    expect_from_other(of_hosts);
+    first.signal("agent", Signal::SIGCONT);
+    expect_from_other(ANSWER);
 }
 
 fn expect_answer(client: &Machine, query: &str, address: Ipv4Addr) {

@@ -1,6 +1,6 @@
 //! Compares the forecasts of `whatif` with power cuts, for real Compose projects.
 
-mod project;
+pub(super) mod project;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

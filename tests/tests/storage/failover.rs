@@ -145,7 +145,8 @@ fn application_fails_over_between_two_hosts_if_the_third_has_no_docker() {
     let home = &site.hosts[0];
     arm(home);
     assert_eq!(wait_for_writes(home, "shop_data"), "h2");
-    until_shown(home, &["whatif", "--lose-any"], "each application would survive");
+    let verdict = run(home, "/root", &["whatif", "--lose-any", "--wait", "--timeout", "120"]).unwrap();
+    assert!(verdict.contains("each application would survive"), "{verdict}");
     let problems = site.hosts[2].query("problems").unwrap().to_string();
     assert!(!problems.contains("engine-down"), "{problems}");
 

@@ -9,6 +9,7 @@ mod figures;
 mod project;
 mod reports;
 mod side;
+mod starts;
 
 use std::collections::BTreeSet;
 use std::fmt;

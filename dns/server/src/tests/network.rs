@@ -1,9 +1,10 @@
 //! Tests of client-specific answers. The container pool is in the loopback network, so tests can send from it.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_names::{Asker, MemberNames, Resolved};
+use dunlin_names::{Asker, MemberNames, NameChange, Resolved, ServiceInfo};
 use hickory_proto::op::ResponseCode;
 use tokio::net::{TcpSocket, UdpSocket};
 
@@ -11,35 +12,53 @@ use crate::tests::forward::{address, fake, forwarding};
 use crate::tests::wire::*;
 use crate::{DnsConfig, DnsServer};
 
-const NODE: NodeId = NodeId([1; 16]);
+pub(super) const NODE: NodeId = NodeId([1; 16]);
 const WEB_REPLICA: Ipv4Addr = Ipv4Addr::new(127, 16, 1, 2);
-const CLIENT: Ipv4Addr = Ipv4Addr::new(127, 16, 1, 3);
+pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(127, 16, 1, 3);
 const INTERNAL: Ipv4Addr = Ipv4Addr::new(127, 16, 1, 4);
+/// The pool address of the containers' node.
+pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(127, 16, 1, 1);
 const HOST_LISTENER: Ipv4Addr = Ipv4Addr::new(127, 9, 9, 9);
-const STABLE: &str = "10.191.0.1";
+/// The address of another host that has members on its own network.
+pub(super) const PEER: Ipv4Addr = Ipv4Addr::new(127, 20, 0, 9);
+pub(super) const STABLE: &str = "10.191.0.1";
 const PTR: u16 = 12;
-const SERVFAIL: u16 = 2;
+pub(super) const SERVFAIL: u16 = 2;
 const REFUSED: u16 = 5;
 
 /// The stack `shop` in the pool 127.16.0.0/16. Its service `web` has one replica and a virtual address.
 #[derive(Debug)]
-struct Shop(Vec<Asker>);
+struct Shop {
+    members: Vec<Asker>,
+    on_peer: BTreeMap<String, Asker>,
+    me: NodeId,
+    /// True if queries from 127.0.0.1 count as another node's, sent through the tunnel.
+    has_tunnel: bool,
+}
 
 impl MemberNames for Shop {
     fn is_container_address(&self, address: Ipv4Addr) -> bool {
-        self.is_in_pools(address)
-    }
-
-    fn is_in_pools(&self, address: Ipv4Addr) -> bool {
         matches!(address.octets(), [127, 16, ..])
     }
 
+    fn is_in_pools(&self, address: Ipv4Addr) -> bool {
+        matches!(address.octets(), [127, 16, ..]) || address == Ipv4Addr::LOCALHOST && self.has_tunnel
+    }
+
     fn container(&self, address: Ipv4Addr) -> Option<&Asker> {
-        self.0.iter().find(|asker| asker.address == Some(address))
+        self.members.iter().find(|asker| asker.address == Some(address))
+    }
+
+    fn find_peer_server(&self, client: &Asker) -> Option<Ipv4Addr> {
+        (client.node != self.me).then_some(GATEWAY)
     }
 
     fn host_members(&self, stack: &str) -> Option<&Asker> {
-        self.0.iter().find(|asker| asker.address.is_none() && asker.stack() == stack)
+        self.members.iter().find(|asker| asker.address.is_none() && asker.stack() == stack)
+    }
+
+    fn peer_members(&self, address: IpAddr) -> Option<&BTreeMap<String, Asker>> {
+        (address == PEER).then_some(&self.on_peer)
     }
 
     fn is_internal(&self, client: &Asker) -> bool {
@@ -56,14 +75,19 @@ impl MemberNames for Shop {
     }
 
     fn find_route_address(&self, _container: Option<&Asker>, name: &str) -> Option<Ipv4Addr> {
-        matches!(name, "login.lan" | "nas.lan" | "failing.lan").then_some(Ipv4Addr::new(127, 16, 1, 1))
+        matches!(name, "login.lan" | "nas.lan" | "failing.lan").then_some(GATEWAY)
     }
 }
 
 fn join_network(server: &DnsServer) {
+    join_network_as(server, NODE, false);
+}
+
+pub(super) fn join_network_as(server: &DnsServer, me: NodeId, has_tunnel: bool) {
     let members =
         [Some(CLIENT), Some(INTERNAL), None].map(|address| Asker { node: NODE, address, services: vec![service()] });
-    server.set_network(Shop(members.into()), Some(HOST_LISTENER.into()));
+    let on_peer = [("shop".to_owned(), members[2].clone())].into();
+    server.set_network(Shop { members: members.into(), on_peer, me, has_tunnel }, vec![HOST_LISTENER.into()]);
 }
 
 async fn server_in_network() -> (DnsServer, SocketAddr) {
@@ -72,11 +96,11 @@ async fn server_in_network() -> (DnsServer, SocketAddr) {
     (server, at)
 }
 
-async fn ask(at: SocketAddr, from: Ipv4Addr, name: &str, kind: u16) -> Reply {
+pub(super) async fn ask(at: SocketAddr, from: Ipv4Addr, name: &str, kind: u16) -> Reply {
     exchange(&UdpSocket::bind((from, 0)).await.unwrap(), at, &Query::of(name, kind).flags(RD).bytes()).await
 }
 
-fn answers(reply: &Reply) -> Vec<String> {
+pub(super) fn answers(reply: &Reply) -> Vec<String> {
     let mut texts: Vec<String> = reply.message.answers.iter().map(|record| record.data.to_string()).collect();
     texts.sort();
     texts
@@ -188,4 +212,46 @@ async fn member_gets_the_proxy_for_a_route_only_if_its_name_does_not_exist_upstr
     assert_eq!(ask(at, Ipv4Addr::LOCALHOST, "login.lan", A).await.code(), 3);
     assert_eq!(ask(at, INTERNAL, "login.lan", A).await.code(), SERVFAIL);
     assert_eq!(ask(at, CLIENT, "failing.lan", A).await.code(), SERVFAIL);
+}
+
+#[tokio::test]
+async fn containers_use_the_engine_s_resolvers_and_other_clients_the_host_s() {
+    let [of_host, of_engine] = [1, 2].map(|last| fake(move |message, _| address(message, 60, last)));
+    let config = DnsConfig { listen: vec!["0.0.0.0:0".parse().unwrap()], ..forwarding(&[&of_host.at.to_string()]) };
+    let (mut server, wildcard) = started(config).await;
+    let [at, bridge] = [[127, 0, 0, 1], [127, 17, 0, 1]].map(|ip| SocketAddr::from((ip, wildcard.port())));
+    join_network(&server);
+    server.set_container_listeners(vec![bridge.ip()]);
+    server.forward_for_containers(&[of_engine.at.to_string().parse().unwrap()]);
+    assert_eq!(answers(&ask(at, CLIENT, "example.org", A).await), ["192.0.2.2"]);
+    assert_eq!(answers(&ask(bridge, Ipv4Addr::LOCALHOST, "example.org", A).await), ["192.0.2.2"]);
+    assert_eq!(answers(&tcp(bridge, &Query::of("example.org", A).flags(RD)).await), ["192.0.2.2"]);
+    assert_eq!(answers(&ask(at, Ipv4Addr::LOCALHOST, "example.org", A).await), ["192.0.2.1"]);
+
+    server.forward_for_containers(&[bridge.to_string().parse().unwrap()]);
+    assert_eq!(answers(&ask(at, CLIENT, "example.org", A).await), ["192.0.2.1"], "the engine names this server");
+}
+
+#[tokio::test]
+async fn search_for_a_service_without_records_finds_no_foreign_host() {
+    let resolver = fake(|message, _| address(message, 60, 1));
+    let config = forwarding(&[&resolver.at.to_string()]);
+    config.clients.add_search_domains(&["Corp.Example.".to_owned()]);
+    let (server, at) = started(config).await;
+    join_network(&server);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: Vec::new() }]);
+    server.set_container_listeners(vec![at.ip()]);
+    assert_eq!(ask(at, CLIENT, WEB, AAAA).await.shape(), (0, [0, 1, 0]));
+    assert_eq!(answers(&ask(at, CLIENT, "web.corp.example", A).await), ["192.0.2.1"], "a member has found an address");
+    for (last, kind) in [(1, A), (2, AAAA)] {
+        let client = Ipv4Addr::new(127, 17, 0, 1 + last);
+        let count = async |name| ask(at, client, name, kind).await.shape();
+        assert_eq!(count("web.corp.example").await, (0, [1, 0, 0]), "the client means that host");
+        assert_eq!(count(WEB).await, (0, [0, 1, 0]));
+        assert_eq!(count("web.corp.example").await, (0, [0, 0, 0]));
+        assert_eq!(count("web").await.1[0], 0);
+        assert_eq!(count("web.example.org").await, (0, [1, 0, 0]), "that is no search domain");
+        assert_eq!(count("nas.shop.dunlin.internal").await.0, 3);
+        assert_eq!(count("nas.corp.example").await, (0, [1, 0, 0]));
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -18,8 +18,9 @@ use hickory_proto::op::Message;
 use tokio::sync::Semaphore;
 
 use crate::cookie::Cookies;
-use crate::limits::Network;
+use crate::limits::{ConcurrencyLimit, Network};
 use crate::listen::TCP_IDLE;
+use crate::recent::Recent;
 use crate::reply::{Client, Reply, Shared, has_valid_cookie, redirect_to_tcp, reply};
 use crate::tally::Tally;
 use crate::tcp::{MAX_FULL_PATH, Tcp};
@@ -163,6 +164,11 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
         cookies: Cookies::new(rng),
         forwarder: OnceLock::new(),
         clients: crate::clients::Clients::new(Arc::default(), Seed(1), Arc::default()),
+        workload_port: 53,
+        queries: Recent::default(),
+        misses: Recent::default(),
+        relays: ConcurrencyLimit::new(1, 1),
+        silent_nodes: Mutex::default(),
         panics: AtomicU64::new(0),
         full_path_permits: Arc::new(Semaphore::new(MAX_FULL_PATH)),
     }
@@ -172,9 +178,8 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
 async fn slow_tcp_query_does_not_block_the_quick_path() {
     let mut rng = Seed(9).rng();
     let shared = Arc::new(shared(zone(&mut rng), &mut rng));
-    let tcp =
-        Tcp { listener: LOOPBACK, shared: Arc::clone(&shared), tally: Arc::default(), idle: TCP_IDLE, seed: Seed(1) };
-    let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp: true };
+    let tcp = Tcp { shared: Arc::clone(&shared), tally: Arc::default(), idle: TCP_IDLE, seed: Seed(1) };
+    let client = Client { address: LOOPBACK, listener: LOOPBACK, port: 53, is_tcp: true };
     let [a, srv] = [1, 33].map(|kind| {
         let name = b"\x02s0\x04shop\x06dunlin\x08internal\0";
         [&[1, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], name, &[0, kind, 0, 1]].concat()
@@ -229,7 +234,7 @@ fn tcp_redirect_is_no_larger_than_the_query_and_cookie_proves_the_address() {
 fn negative_answers_are_servfail_just_after_the_zone_is_ready() {
     let mut rng = Seed(7).rng();
     let mut shared = shared(zone(&mut rng), &mut rng);
-    let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp: false };
+    let client = Client { address: LOOPBACK, listener: LOOPBACK, port: 53, is_tcp: false };
     // Query A and AAAA for an IPv4-only node, and a name that does not exist.
     let mut codes = |shared: &Shared| {
         [("n1", 1), ("n1", 28), ("no", 1)].map(|(name, kind)| {
@@ -269,7 +274,7 @@ fn quick_path_matches_the_full_path_or_declines() {
             continue;
         };
         let mut full = |is_tcp| {
-            let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp };
+            let client = Client { address: LOOPBACK, listener: LOOPBACK, port: 53, is_tcp };
             match reply(&shared, &bytes, client, &mut rng, &Tally::default()) {
                 Reply::Send(full) => full,
                 Reply::Forward(_) | Reply::Nothing => panic!("the full path does not answer {bytes:?}"),

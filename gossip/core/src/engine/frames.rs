@@ -1,5 +1,6 @@
 //! Frames on links: hellos, pushes, acknowledgements and full copies. Anti-entropy walks are in `walks`.
 
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::writes::AfterPersist;
@@ -10,13 +11,17 @@ use crate::hash::hash64;
 use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};
 use crate::limits::{MAX_FRAME, MAX_LINK_QUEUE};
-use crate::time::{Duration, Wall};
+use crate::time::{Duration, Instant, Wall};
 use crate::wire::codec::DecodeError;
 use crate::wire::message::{Head, Hello, MEMBERS_PART, frame, open, record_at, with_records};
-use crate::wire::{Kind, Record, RecordError, RecordId, WireVersion};
+use crate::wire::{Class, Kind, Record, RecordError, RecordId, WireVersion};
 
 /// The most records that one call merges.
 const SLICE: usize = 256;
+/// The most records that one call merges while the node lags. Packets wait for the end of a call.
+const LAGGING_SLICE: usize = 32;
+/// While the node lags, frames give way to other inputs for this long at most.
+const INBOX_PATIENCE: Duration = Duration::from_secs(1);
 /// Bytes of records in one part of a full copy.
 const COPY_PART: usize = 64 * 1024;
 
@@ -31,6 +36,8 @@ pub(super) struct Incoming {
     at: usize,
     /// The number of records read so far.
     taken: usize,
+    /// True if a record that was new here is desired state.
+    has_desired: bool,
 }
 
 impl Incoming {
@@ -44,7 +51,7 @@ impl Incoming {
             Some(_) => (None, 0),
         };
         debug_assert!(decoded_matches_bytes(&frame, most), "a frame's decoded content must match its bytes");
-        Ok(Self { link, frame, head, at, taken: 0 })
+        Ok(Self { link, frame, head, at, taken: 0, has_desired: false })
     }
 
     fn len(&self) -> usize {
@@ -107,20 +114,48 @@ impl Gossip {
         }
     }
 
+    /// When the inbox is processed next. A node that lags reads its other inputs first, so that it still answers probes.
+    pub(super) fn inbox_due(&self) -> Option<Instant> {
+        if self.inbox.is_empty() {
+            return None;
+        }
+        let gives_way = self.lag.is_swamped(self.now) && self.inbox_bytes <= MAX_LINK_QUEUE;
+        Some(if gives_way { self.now.max(self.inbox_at + INBOX_PATIENCE) } else { self.now })
+    }
+
     /// Processes up to `SLICE` records, or more while the inbox exceeds `MAX_LINK_QUEUE`. Nothing else bounds it.
     pub(super) fn process_inbox(&mut self, wall: Wall, out: &mut GossipOutputs) {
-        let mut left = SLICE;
+        self.inbox_at = self.now;
+        let is_lagging = !self.input_lag(self.now).is_zero();
+        let mut left = if is_lagging { LAGGING_SLICE } else { SLICE };
         while left > 0 || self.inbox_bytes > MAX_LINK_QUEUE {
             let Some(mut incoming) = self.inbox.pop_front() else { return };
             if self.read_records(wall, &mut incoming, &mut left, out) {
-                self.inbox_bytes = self.inbox_bytes.saturating_sub(incoming.len());
-                if let Some(head) = incoming.head() {
-                    self.handle_head(wall, incoming.link, head, out);
-                }
-                left = left.saturating_sub(1);
+                self.finish_frame(wall, &incoming, out);
+                // The node plans a deploy before it reads the claims behind it, or its plan would differ from theirs.
+                left = if is_lagging && incoming.has_desired { 0 } else { left.saturating_sub(1) };
             } else {
                 self.inbox.push_front(incoming);
             }
+        }
+    }
+
+    /// Processes the queued frames of a link that has closed. They would be dropped once the link is forgotten.
+    pub(super) fn finish_frames(&mut self, wall: Wall, link: Option<LinkId>, out: &mut GossipOutputs) {
+        let (frames, others): (VecDeque<_>, VecDeque<_>) =
+            core::mem::take(&mut self.inbox).into_iter().partition(|incoming| Some(incoming.link) == link);
+        self.inbox = others;
+        for mut incoming in frames {
+            let mut left = usize::MAX;
+            self.read_records(wall, &mut incoming, &mut left, out);
+            self.finish_frame(wall, &incoming, out);
+        }
+    }
+
+    fn finish_frame(&mut self, wall: Wall, incoming: &Incoming, out: &mut GossipOutputs) {
+        self.inbox_bytes = self.inbox_bytes.saturating_sub(incoming.len());
+        if let Some(head) = incoming.head() {
+            self.handle_head(wall, incoming.link, head, out);
         }
     }
 
@@ -156,6 +191,7 @@ impl Gossip {
             match next.read() {
                 Ok(record) => {
                     *left = left.saturating_sub(1);
+                    incoming.has_desired |= record.id().class == Class::ManyWriters;
                     self.merge_record(wall, record, origin, out);
                 }
                 Err(_) => self.wire_stats.unreadable += 1,
@@ -165,6 +201,10 @@ impl Gossip {
 
     /// Acts on a frame's head after its records are merged.
     fn handle_head(&mut self, wall: Wall, link: LinkId, head: &Head, out: &mut GossipOutputs) {
+        // A record may have wiped the disk. The end of a copy would then delete the marker that asks for a new one.
+        if self.disk_wiped {
+            return;
+        }
         let Some((peer, greeted)) = self.links.get(link).map(|link| (link.peer, link.generation.is_some())) else {
             return;
         };

@@ -95,6 +95,10 @@ impl Gossip {
         }
         self.membership.on_packet(self.now, from, opened.swim, opened.suspect);
         self.note_matching_root(from, opened.root, out);
+        // Riders only repeat what links carry, and must not overtake the frames that a lagging node has put off.
+        if !self.inbox.is_empty() && !self.input_lag(self.now).is_zero() {
+            return;
+        }
         let mut riders = opened.riders;
         while let Some((length, rest)) = riders.split_first_chunk::<2>() {
             let Some((record, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length))) else { break };

@@ -43,12 +43,14 @@ impl Gossip {
     /// multiplied by the number of hops.
     #[must_use]
     pub fn spread_time(&self) -> Duration {
+        let pause = if self.membership.alive() <= FULL_MESH { Duration::ZERO } else { SPREAD_PAUSE };
+        (self.hop + pause) * self.count_round_trips()
+    }
+
+    /// The depth of the broadcast tree, in round trips of two hops. A tree is assumed to be 4/3 log2(n) hops deep.
+    pub(super) fn count_round_trips(&self) -> u32 {
         let alive = self.membership.alive();
-        if alive <= FULL_MESH {
-            return self.hop;
-        }
-        // Assume a depth of 4/3 log2(n) hops. A hop is one-way and skips the disk: at most half the measured time.
-        (self.hop + SPREAD_PAUSE) * (alive.ilog2() * 2 / 3 + 1)
+        if alive <= FULL_MESH { 1 } else { alive.ilog2() * 2 / 3 + 1 }
     }
 
     pub(super) fn has_tree(&self) -> bool {
@@ -172,7 +174,7 @@ impl Gossip {
     }
 
     fn graft_wait(&self) -> Duration {
-        ((self.hop + SPREAD_PAUSE) * WAIT_HOPS).clamp(WAIT_MIN, WAIT_MAX)
+        ((self.hop + SPREAD_PAUSE) * WAIT_HOPS).clamp(WAIT_MIN, WAIT_MAX) + self.input_lag(self.now)
     }
 
     /// Sends the digests and grafts that are due.

@@ -76,6 +76,7 @@ impl Gossip {
         self.fresh.expire(self.now);
         self.trim_tree();
         self.watch_disk(out);
+        self.report_lag(out);
         self.pushed.retain(|_, at| *at + ACK_TIMEOUT > self.now);
         if core::mem::take(&mut self.membership.is_exhausted) {
             let text = "this node was declared down 65,536 times and has no identity left; \
@@ -274,14 +275,15 @@ impl Gossip {
 
     /// Advances the catch-up, and times out stalled walks, slow copies and the wait for a peer that was up earlier.
     fn advance_catch_up(&mut self, out: &mut GossipOutputs) {
-        self.expire_walk(SYNC_TIMEOUT);
+        let lag = self.input_lag(self.now);
+        self.expire_walk(SYNC_TIMEOUT + lag * 4);
         if let CatchUp::Copy { from: Some((link, since)) } = self.catch_up
-            && (since + self.copied.timeout() <= self.now || self.links.get(link).is_none())
+            && (since + self.copied.timeout() + lag * 2 <= self.now || self.links.get(link).is_none())
         {
             self.abort_copy();
             self.links.hang_up(link, "the full copy brought too little for too long", out);
         }
-        let deadline = self.catch_up_since + self.config.timing.first_contact;
+        let deadline = self.catch_up_since + self.config.timing.first_contact + lag * 2;
         match self.catch_up {
             CatchUp::Done => return,
             CatchUp::Copy { from: Some(_) } => {}
@@ -328,8 +330,10 @@ impl Gossip {
         }
         let timing = &self.config.timing;
         // A difference is expected while records keep arriving, so wait for quiet, up to a limit.
-        let quiet = self.changed_at + timing.settle;
-        let due = self.next_sync(seen).max(quiet.min(seen + timing.sync_period * 2));
+        // In an overloaded cluster they are in flight for longer, and a sync would send them a second time.
+        let lag = self.input_lag(self.now);
+        let quiet = self.changed_at + timing.settle + lag;
+        let due = self.next_sync(seen).max(quiet.min(seen + (timing.sync_period + lag) * 2));
         if due > self.now {
             self.schedule_upkeep(due);
             return;

@@ -359,6 +359,7 @@ impl Gossip {
 
     pub(super) fn persist(&mut self, ops: Vec<PersistOp>, out: &mut GossipOutputs) -> PersistSeq {
         self.persist_seq.0 += 1;
+        self.lag.record_request(self.now, self.persist_seq);
         out.push(GossipOutput::Persist { seq: self.persist_seq, ops });
         self.persist_seq
     }
@@ -392,6 +393,7 @@ impl Gossip {
 
     pub(super) fn on_persisted(&mut self, wall: Wall, seq: PersistSeq, out: &mut GossipOutputs) {
         self.confirmed = self.confirmed.max(seq);
+        self.lag.record_confirmation(self.now, self.confirmed, self.persist_seq);
         while self.waiting.front().is_some_and(|(waits_for, _)| *waits_for <= seq) {
             let Some((own_seq, waiting)) = self.waiting.pop_front() else { break };
             match waiting {

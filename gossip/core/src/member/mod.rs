@@ -112,6 +112,8 @@ pub(crate) struct Membership {
     /// The previous probe, if it failed without enough nacks. The missing nacks may still arrive.
     unproven: Option<Probe>,
     health: Health,
+    /// How long a packet may have waited for this node. Every wait for a reply is longer by this much.
+    pub(crate) lag: Duration,
     nacks: PendingNacks,
     recent: RecentSenders,
     /// When any member was last heard.
@@ -173,6 +175,7 @@ impl Membership {
             probe: None,
             unproven: None,
             health: Health::default(),
+            lag: Duration::ZERO,
             nacks: PendingNacks::default(),
             recent: RecentSenders::default(),
             heard_any: now,

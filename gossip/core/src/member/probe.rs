@@ -106,7 +106,7 @@ pub(super) struct PendingNack {
     pub(super) number: u8,
 }
 
-/// The pending nacks. All have the same timeout, so the queue is ordered by due time.
+/// The pending nacks. They are sent in order: only a falling lag makes a later one due first.
 #[derive(Debug, Default)]
 pub(super) struct PendingNacks(VecDeque<PendingNack>);
 

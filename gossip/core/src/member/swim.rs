@@ -211,7 +211,7 @@ impl Membership {
             return;
         }
         let timing = &self.timing;
-        let timeout = timing.probe_period.saturating_sub(timing.probe_rtt) * 3 / 5;
+        let timeout = timing.probe_period.saturating_sub(timing.probe_rtt) * 3 / 5 + self.lag;
         self.nacks.add(now, timeout, origin, target, number);
         self.timers.set(Slot::Nack, self.nacks.next().unwrap_or(Instant::MAX));
     }

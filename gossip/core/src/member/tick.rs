@@ -36,7 +36,10 @@ impl Membership {
                 Timer::Due(Due::SuspicionEnds(short)) => self.on_suspicion_timeout(now, short),
                 Timer::Due(Due::RecheckRefused(short)) => self.recheck_refused(short),
                 Timer::Due(Due::WindowEnds(short)) => self.on_window_end(now, short),
-                Timer::Due(Due::NeverHeard(short)) => self.on_contact_timeout(now, short),
+                Timer::Due(Due::NeverHeard(short)) if !self.lag.is_zero() => {
+                    self.timers.add(now + self.lag * 2, Due::StillUnheard(short));
+                }
+                Timer::Due(Due::NeverHeard(short) | Due::StillUnheard(short)) => self.on_contact_timeout(now, short),
             }
         }
     }
@@ -71,8 +74,12 @@ impl Membership {
     fn advance_probe(&mut self, now: Instant) {
         let period = self.health.scale(self.timing.probe_period);
         if let Some(probe) = self.probe.as_mut().filter(|probe| !probe.acked && !probe.indirect) {
+            let overdue = probe.began + self.timing.probe_rtt + self.lag;
+            if overdue > now {
+                return self.timers.set(Slot::Probe, overdue);
+            }
             probe.indirect = true;
-            self.timers.set(Slot::Probe, (probe.began + period).max(now));
+            self.timers.set(Slot::Probe, (probe.began + period).max(now) + self.lag);
             self.probe_indirectly(now);
             return;
         }
@@ -132,8 +139,9 @@ impl Membership {
     fn on_probe_failed(&mut self, now: Instant, probe: Probe) {
         let missing = if planted(Bug::SelfNeverSuspected) { 0 } else { probe.missing_nacks() };
         self.health.degrade(missing);
-        let silence = now.since(self.heard_any.max(self.resumed));
-        let unanswered = now.since(self.replied_any.max(self.resumed));
+        // The lag has lengthened both phases of the probe.
+        let silence = now.since(self.heard_any.max(self.resumed) + self.lag * 2);
+        let unanswered = now.since(self.replied_any.max(self.resumed) + self.lag * 2);
         if self.alive > 1 && silence >= self.timing.first_contact {
             self.assume_isolated(now);
         } else if self.alive > 1 && unanswered >= self.timing.first_contact * 3 / 2 {
@@ -188,7 +196,7 @@ impl Membership {
         if suspects.is_empty() {
             return;
         }
-        self.timers.set(Slot::Recheck, now + self.timing.probe_rtt);
+        self.timers.set(Slot::Recheck, now + self.timing.probe_rtt + self.lag / 4);
         self.rng.shuffle(&mut suspects);
         suspects.into_iter().take(RECHECKED).for_each(|short| self.ping_suspect(short));
     }

@@ -37,6 +37,8 @@ pub(super) enum Due {
     WindowEnds(u64),
     /// The time for the first contact with the member is over.
     NeverHeard(u64),
+    /// The extra time that a lagging node allows for the first contact is over.
+    StillUnheard(u64),
 }
 
 /// A timer that has fired.

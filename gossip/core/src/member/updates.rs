@@ -207,8 +207,10 @@ impl Membership {
             }
             return;
         };
-        if suspicion.due > now {
-            self.timers.add(suspicion.due, Due::SuspicionEnds(short));
+        // The refutation may be waiting unread, here or at any hop before.
+        let due = suspicion.due + self.lag;
+        if due > now {
+            self.timers.add(due, Due::SuspicionEnds(short));
             return;
         }
         let timeout = suspicion.timeout(self.timing.suspicion);

@@ -9,7 +9,8 @@ use core::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ExtraReservation, Port, PortHolder, PortSpec, Protocol, RebalanceSource, ReplicaKey, Resources, RevisionId,
+    ExtraReservation, FirstStart, ImageHealth, ImagePull, Port, PortHolder, PortSpec, Protocol, RebalanceSource,
+    ReplicaKey, Resources, RevisionId,
 };
 use crate::canary::{Bug, planted};
 use crate::hash::{hash64, mix};
@@ -231,6 +232,14 @@ pub struct Allocation {
     pub route_ports: Option<Box<super::RoutePorts>>,
     /// The default host name of its container, if the replica keeps one for the sake of its data.
     pub host_name: Option<AllocId>,
+    /// The pull for which its start, or the start of its next revision, waits.
+    pub pull: Option<Box<ImagePull>>,
+    /// The result of its image's own check. None if the image has none, or if the service has its own.
+    pub image_health: Option<Box<ImageHealth>>,
+    /// True if the replica's previous revision passed its image's check, and this one has yet to pass it.
+    pub awaits_image_check: bool,
+    /// The replica's start on empty data, while that runs or after it has failed.
+    pub first_start: Option<Box<FirstStart>>,
 }
 
 impl Allocation {
@@ -259,7 +268,44 @@ impl Allocation {
             last_exit: None,
             route_ports: None,
             host_name: None,
+            pull: None,
+            image_health: None,
+            awaits_image_check: false,
+            first_start: None,
         }
+    }
+
+    /// True if it is ready, and an update need not wait for its image's check.
+    #[must_use]
+    pub const fn is_updated(&self) -> bool {
+        self.ready && !self.awaits_image_check
+    }
+
+    /// True if it is ready, and its image's check passes if there is one.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.ready && self.image_health.as_deref().is_none_or(|health| *health == ImageHealth::Healthy)
+    }
+
+    /// The last result of its image's check, if that fails.
+    #[must_use]
+    pub fn image_check_failure(&self) -> Option<&str> {
+        match self.image_health.as_deref()? {
+            ImageHealth::Unhealthy(why) => Some(why),
+            ImageHealth::Starting | ImageHealth::Healthy => None,
+        }
+    }
+
+    /// True while its container makes its first data, so that an interruption may leave the data half made.
+    #[must_use]
+    pub fn is_in_first_start(&self) -> bool {
+        self.first_start.as_ref().is_some_and(|first| first.failure.is_none())
+    }
+
+    /// True if it waits for a pull that makes progress.
+    #[must_use]
+    pub fn is_pulling(&self) -> bool {
+        self.pull.as_ref().is_some_and(|pull| pull.is_advancing)
     }
 
     /// True while the reservation counts against the node: until the allocation has exited or failed for good.
@@ -291,6 +337,8 @@ impl Allocation {
             && self.last_exit == other.last_exit
             && self.route_ports == other.route_ports
             && self.host_name == other.host_name
+            && (&self.image_health, self.awaits_image_check) == (&other.image_health, other.awaits_image_check)
+            && self.first_start == other.first_start
     }
 }
 

@@ -5,6 +5,7 @@
 //! `docs/src/design/versions.md` explains how to add a field.
 
 mod access;
+mod agent_fault;
 mod allocation;
 mod autoscale;
 mod backup;
@@ -41,6 +42,7 @@ mod sealed;
 mod service;
 mod shipment;
 mod short_text;
+mod startup;
 mod stopped;
 mod succession;
 mod update;
@@ -49,6 +51,7 @@ mod voters;
 mod wave;
 
 pub use access::{AccessSettings, AuditEntry, Channel, Grant, Role, User};
+pub use agent_fault::{AgentFault, FaultKind};
 pub use allocation::{
     AllocId, Allocation, Endpoint, Epoch, ExitKind, LastExit, Phase, PublishedPort, Reach, Refusal, RefusalReason,
 };
@@ -106,6 +109,7 @@ pub use service::{
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
+pub use startup::{FirstStart, FirstStartFailure, ImageHealth, ImagePull, PullStage};
 pub use stopped::Stopped;
 pub use succession::{Arming, Succession, Term};
 pub use update::{DataRollback, FormerService, MAX_UPDATES, PointState, RollbackState, StackUpdate, UpdateId};

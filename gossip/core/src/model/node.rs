@@ -8,8 +8,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AllocId, Epoch, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault, HostFaults, NetworkFaults,
-    NodeIngress, NodeName, NodeNetwork, Resources, TakenPort, Workload,
+    AgentFault, AllocId, Epoch, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault, HostFaults,
+    NetworkFaults, NodeIngress, NodeName, NodeNetwork, Resources, TakenPort, Workload,
 };
 use crate::small_map::SmallMap;
 use crate::time::Wall;
@@ -108,6 +108,8 @@ pub struct NodeHeader {
     pub can_leave_caches: bool,
     /// True if its agent forwards the ports that are bound on a host from floating addresses. That of 0.3.0 does not.
     pub can_forward_ports: bool,
+    /// The lasting faults that its agent has found. An agent of 0.4.0 reports none.
+    pub agent_faults: Vec<AgentFault>,
 }
 
 impl NodeHeader {
@@ -140,6 +142,7 @@ impl NodeHeader {
             failing_routes: FailingRoutes::new(),
             can_leave_caches: false,
             can_forward_ports: false,
+            agent_faults: Vec::new(),
         }
     }
 

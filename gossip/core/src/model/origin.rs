@@ -4,15 +4,15 @@
 
 use alloc::string::String;
 
-use serde::{Deserialize, Serialize};
-
 use crate::id::NodeId;
 
 /// The project directory of a stack's last deploy.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origin {
     /// The node that accepted the deploy.
     pub node: NodeId,
     /// The absolute path of the directory on that node's host.
     pub folder: String,
+    /// The node on whose host Docker Compose ran the project, if it has moved in from there.
+    pub moved_in_on: Option<NodeId>,
 }

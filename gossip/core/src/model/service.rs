@@ -141,6 +141,8 @@ pub struct ServiceSpec {
 impl ServiceSpec {
     /// The longest `copy_pause`. It is below the 30 s for which a health check waits for the start of its command.
     pub const MAX_COPY_PAUSE: Duration = Duration::from_secs(20);
+    /// The label of a job that is a step of `pre_start`. Its value changes with the step's service.
+    pub const STEP_LABEL: &str = "pre-start-for";
 
     /// A specification with only a workload: no constraints, unlimited restarts and the default reservation. Tests,
     /// benchmarks and simulated services use it as a base. The Compose parser has its own defaults.

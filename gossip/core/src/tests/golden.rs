@@ -370,8 +370,9 @@ fn rollouts_and_failures_keep_their_bytes() {
 
 #[test]
 fn origin_of_a_stack_keeps_its_bytes() {
-    let origin = Origin { node: NODE, folder: "/srv".into() };
+    let origin = Origin { node: NODE, folder: "/srv".into(), moved_in_on: None };
     golden(&origin, "11111111111111111111111111111111042f737276");
+    extends(&origin, &[], |it| it.moved_in_on = Some(NODE), "eeeeef0101110111111111111111111111111111111111");
 }
 
 #[test]
@@ -669,6 +670,14 @@ fn ability_to_notify_keeps_its_bytes() {
 fn abilities_for_failover_keep_their_bytes() {
     extends(&header(), &[|h| h.flaps.count = 1], |h| h.can_leave_caches = true, "eeeeef01090101");
     extends(&header(), &[|h| h.flaps.count = 1], |h| h.can_forward_ports = true, "eeeeef010a0101");
+}
+
+#[test]
+fn agent_faults_keep_their_bytes() {
+    use crate::model::{AgentFault, FaultKind};
+    let fault = AgentFault { kind: FaultKind::LOGIN_REJECTED, subject: "a".into(), detail: "b".into(), since: Wall(7) };
+    let expected = "eeeeef010b0701020161016207";
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.agent_faults = vec![fault.clone()], expected);
 }
 
 #[test]
@@ -1036,6 +1045,18 @@ fn host_name_and_facts_about_host_paths_keep_their_bytes() {
     extends(&claim(), &[], |a| a.host_name = Some(AllocId(7)), "eeeeef0106020107");
     let facts = HostPathFacts { is_shared: false, is_on_network: true, mount_point: Some("/".into()) };
     extends(&hello(), &[], |s| s.host_paths = [("/a".into(), facts.clone())].into(), "eeeeef01080901022f61000101012f");
+}
+
+#[test]
+fn pull_image_health_and_first_start_keep_their_bytes() {
+    let pull = ImagePull { stage: PullStage::Receiving, done_bytes: 2, total_bytes: 3, is_advancing: true };
+    extends(&claim(), &[], |a| a.pull = Some(Box::new(pull)), "eeeeef0107050101020301");
+    let health = ImageHealth::Unhealthy("a".into());
+    extends(&claim(), &[], |a| a.image_health = Some(Box::new(health.clone())), "eeeeef01080401020161");
+    extends(&claim(), &[], |a| a.awaits_image_check = true, "eeeeef01090101");
+    let failure = Some(FirstStartFailure { at: Wall(5), allocation: AllocId(7), detail: "a".into() });
+    let first = FirstStart { empty_mounts: 2, failure };
+    extends(&claim(), &[], |a| a.first_start = Some(Box::new(first.clone())), "eeeeef010a0701020105070161");
 }
 
 #[test]

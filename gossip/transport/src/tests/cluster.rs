@@ -52,7 +52,7 @@ pub(crate) async fn start_with_uptime(
 ) -> Node {
     let (sender, events) = mpsc::channel(1_024);
     let generation = Generation(generation);
-    let since = Instant::now().checked_sub(uptime).unwrap();
+    let since = std::sync::Arc::new(Instant::now().checked_sub(uptime).unwrap().into());
     let config = NetConfig { bind, keys: keys.clone(), credentials: credentials.clone(), generation, since };
     let net = Net::start(config, sender).await.unwrap();
     Node { keys, credentials, net, events }

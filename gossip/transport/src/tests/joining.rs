@@ -9,6 +9,7 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, Stamp, codec};
 use tokio::task::JoinSet;
 
+use crate::limits::Host;
 use crate::tests::cluster::{DEADLINE, Node, admitted, enrol, founder, loopback, start, start_cluster, two};
 use crate::{
     CERTIFICATE_LIFETIME, Credentials, JoinAttempt, JoinError, JoinRefusal, JoinToken, NetEvent, NodeKeys, join,
@@ -195,13 +196,13 @@ async fn token_guessing_and_its_events_are_rate_limited() {
         loop {
             match join(&seeds, &token, &me, "wader", &[]).await.unwrap_err() {
                 JoinError::WrongToken { .. } => {}
-                JoinError::Unreachable(reasons) => break reasons,
+                JoinError::Busy { why, .. } => break why,
                 other => panic!("{other}"),
             }
         }
     };
-    let reasons = tokio::select! {
-        reasons = guessing => reasons,
+    let why = tokio::select! {
+        why = guessing => why,
         () = async {
             loop {
                 match host.events.recv().await.expect("the network is running") {
@@ -216,8 +217,64 @@ async fn token_guessing_and_its_events_are_rate_limited() {
             }
         } => unreachable!("the loop never exits"),
     };
-    assert!(decided >= 30 && reasons[0].1.contains("too many attempts"), "{decided} {reasons:?}");
+    assert!(decided >= 30 && why.contains("too many attempts"), "{decided} {why}");
     assert!(events.len() < decided, "a flood is reported at a bounded rate: {}", events.len());
+}
+
+#[tokio::test]
+async fn admitted_joins_do_not_count_against_the_rate_limit() {
+    let mut host = start_cluster(1).await.remove(0);
+    let token = token(&host);
+    let me = NodeKeys::generate().unwrap();
+    let seeds = seed(&host);
+    let certificate = host.credentials.authority.certify(me.public_key(), CERTIFICATE_LIFETIME).unwrap();
+    let joining = async {
+        // Twice the burst that a stranger gets.
+        for _ in 0..60 {
+            join(&seeds, &token, &me, "wader", &[]).await.unwrap();
+        }
+    };
+    let admitting = async {
+        for _ in 0..60 {
+            attempt(&mut host).await.accept(certificate.clone(), Vec::new());
+        }
+    };
+    tokio::join!(joining, admitting);
+}
+
+#[tokio::test]
+async fn seed_whose_agent_drops_the_join_is_reported_as_busy() {
+    let mut host = start_cluster(1).await.remove(0);
+    let token = token(&host);
+    let me = NodeKeys::generate().unwrap();
+    let seeds = seed(&host);
+    let dropping = async { drop(attempt(&mut host).await) };
+    let (joined, ()) = tokio::join!(join(&seeds, &token, &me, "wader", &[]), dropping);
+    let error = joined.unwrap_err();
+    assert!(matches!(error, JoinError::Busy { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn seed_that_rejects_the_form_of_a_request_is_not_reported_as_busy() {
+    let host = start_cluster(1).await.remove(0);
+    let me = NodeKeys::generate().unwrap();
+    let oversized_name = "n".repeat(5_000);
+    let error = join(&seed(&host), &token(&host), &me, &oversized_name, &[]).await.unwrap_err();
+    assert!(matches!(error, JoinError::Unreachable(_)), "{error}");
+}
+
+#[tokio::test]
+async fn seed_without_handshake_permits_is_reported_as_busy() {
+    let host = start_cluster(1).await.remove(0);
+    let me = NodeKeys::generate().unwrap();
+    let mut permits = Vec::new();
+    // Addresses that are not validated yet count as the unspecified one.
+    for from in [[0_u8; 4], [127, 0, 0, 1]] {
+        permits.extend(std::iter::from_fn(|| host.net.inner.handshakes.take(Host::new(from.into(), None))));
+    }
+    let error = join(&seed(&host), &token(&host), &me, "wader", &[]).await.unwrap_err();
+    assert!(matches!(error, JoinError::Busy { .. }), "{error}");
+    drop(permits);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Packets, links and requests between real endpoints on loopback.
 
 use std::net::UdpSocket;
-use std::time::Instant;
+use std::time::Duration;
 
 use dunlin_gossip::contract::{FrameClass, PeerChange};
 use dunlin_gossip::limits::{MAX_FRAME, MAX_PACKET};
@@ -83,7 +83,7 @@ async fn second_address_is_used_when_the_first_is_dead() {
     let wait = async {
         loop {
             a.net.send_packet(b.id(), b"x".to_vec());
-            if let Ok(event) = tokio::time::timeout(std::time::Duration::from_millis(20), b.packet()).await {
+            if let Ok(event) = tokio::time::timeout(Duration::from_millis(20), b.packet()).await {
                 return event;
             }
         }
@@ -341,7 +341,7 @@ async fn bind_error_names_the_address_in_use() {
     let (sender, _events) = tokio::sync::mpsc::channel(1);
     let bind = nodes[0].net.local_addr();
     let generation = dunlin_gossip::id::Generation(1);
-    let config = crate::NetConfig { bind, keys, credentials, generation, since: Instant::now() };
+    let config = crate::NetConfig { bind, keys, credentials, generation, since: Default::default() };
     let error = crate::Net::start(config, sender).await.unwrap_err();
     assert!(matches!(error, NetError::AddressInUse(at) if at == bind), "{error}");
 }
@@ -447,6 +447,10 @@ async fn duplicate_node_with_the_longer_uptime_wins() {
         DuplicateCheck::OtherExits
     );
     assert_eq!(later.until("duplicate node event", outlasted).await, earlier.net.local_addr());
+    assert_eq!(
+        later.net.check_duplicate_at(earlier.net.local_addr(), AgentPhase::Settled).await,
+        DuplicateCheck::OtherExits
+    );
     // A starting agent always loses.
     assert_eq!(
         earlier.net.check_duplicate_at(later.net.local_addr(), AgentPhase::Starting).await,
@@ -454,6 +458,33 @@ async fn duplicate_node_with_the_longer_uptime_wins() {
     );
     later.net.close().await;
     earlier.net.close().await;
+}
+
+#[tokio::test]
+async fn member_reports_a_duplicate_only_while_packets_of_the_node_arrive() {
+    let mut nodes = start_cluster(2).await;
+    let (original, member) = two(&mut nodes);
+    let copy = start(original.keys.clone(), original.credentials.clone(), loopback(4), 2).await;
+    copy.net.update_peer(&member.admitted());
+    let id = member.id();
+    let address = member.net.local_addr();
+    original.net.send_packet(id, b"last words".to_vec());
+    member.packet().await;
+    assert_eq!(copy.net.find_duplicate(id, address).await, None, "a packet from before the question proves nothing");
+
+    let probe = async {
+        loop {
+            original.net.send_packet(id, b"probe".to_vec());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let found = tokio::select! {
+        found = copy.net.find_duplicate(id, address) => found,
+        never = probe => never,
+    };
+    assert_eq!(found, Some(original.net.local_addr()));
+    let turned_away = |event| if let NetEvent::TurnedAway { node, at } = event { Some((node, at)) } else { None };
+    assert_eq!(member.until("the copy", turned_away).await, (original.id(), copy.net.local_addr()));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use dunlin_api::{
 };
 use dunlin_core::access::folders;
 use dunlin_core::contract::{
-    AccessRejection, Ack, DeployOptions, Rejection, Request, SecretRejection, ServiceRejection,
+    AccessRejection, Ack, DeployOptions, MoveIn, Rejection, Request, SecretRejection, ServiceRejection,
 };
 use dunlin_core::data::deploy::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
@@ -19,7 +19,8 @@ use dunlin_core::network::cluster_ports;
 use dunlin_core::query::ask;
 use dunlin_core::requests::access::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::requests::copies::check_found_homes;
-use dunlin_core::{Node, images};
+use dunlin_core::requests::move_in;
+use dunlin_core::{Node, images, port_variable};
 use dunlin_drivers::paths;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RolloutPolicy, Service, ServiceKey, ServiceName, StackName};
@@ -50,20 +51,31 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 async fn plan(mut call: ApiCall<PlanDeploy>) -> Result<Planned, Rejection> {
-    let mut body = call.read_body().await?;
-    let ApiCall { context, by, .. } = &call;
+    let body = call.read_body().await?;
+    plan_project(&call.context, &call.by, body, None).await
+}
+
+/// Predicts what a deploy would do. With `moving_in`, the deploy follows that request and the stop of Docker Compose.
+pub(super) async fn plan_project(
+    context: &Context,
+    by: &Caller,
+    mut body: DeployBody,
+    moving_in: Option<MoveIn>,
+) -> Result<Planned, Rejection> {
     confine(context, by, &mut body).await?;
     let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, externals, mut options, .. } = body;
     let stack = deployable_stack(&stack)?;
     let matched = secrets::insert_values(context, by, &stack, externals, &mut services).await?;
-    let digests::Pinned { mut warnings, kept } =
+    let digests::Pinned { mut warnings, kept, followers } =
         digests::pin(context, by, &stack, &mut services, &pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
-    let (decided, unnamed) = decide(context, by, &stack, services, paths, &options).await?;
+    let (mut decided, unnamed) = decide(context, by, &stack, services, paths, &options, moving_in.is_some()).await?;
+    digests::keep_found_images(context, &stack, &mut decided, followers).await?;
     let image_notes = approve_uploads(context, &stack, &decided, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let changed = definitions::find_changed(context, &stack, &decided.services, &policies).await?;
-    let mut plan = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??;
+    let predict = move |node: &Node| forecast(node, &stack, &decided, &policies, &options, moving_in.as_ref());
+    let mut plan = context.handle.read(predict).await??;
     plan.changed = changed;
     plan.warnings.extend(warnings);
     plan.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
@@ -97,11 +109,16 @@ fn forecast(
     decided: &Decided,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
     options: &DeployOptions,
+    moving_in: Option<&MoveIn>,
 ) -> Result<Planned, Rejection> {
     check_found_homes(node.view(), &decided.homes)?;
     dunlin_core::secrets::check_readable(node.view(), decided.services.values())?;
     let removals = node.check_replacement(stack, &decided.services, options)?;
-    let view = node.view().with_homes(decided).with_origin(stack, options);
+    let mut view = node.view().with_homes(decided).with_origin(stack, options);
+    if let Some(project) = moving_in {
+        move_in::check_deploy(&view, project, &decided.services)?;
+        view = view.with_move_in(project);
+    }
     let mut plan = ask::plan(&view, &node.voters().voters, stack, &decided.services, policies)?;
     plan.warnings.splice(..0, decided.warnings());
     plan.warnings.extend(removals);
@@ -111,8 +128,13 @@ fn forecast(
 
 async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection> {
     let body = call.read_body().await?;
-    let prepared = prepare(&call.context, &call.by, body, None).await?;
-    submit_deploy(&call.context, &call.by, prepared).await
+    deploy_project(&call.context, &call.by, body).await
+}
+
+/// Deploys a whole project.
+pub(super) async fn deploy_project(context: &Context, by: &Caller, body: DeployBody) -> Result<WrittenBody, Rejection> {
+    let prepared = prepare(context, by, body, None).await?;
+    submit_deploy(context, by, prepared).await
 }
 
 async fn deploy_services(mut call: ApiCall<DeployServices>) -> Result<WrittenBody, Rejection> {
@@ -201,11 +223,12 @@ async fn prepare(
     options.externals = Some(externals.clone());
     let mut matched = secrets::insert_values(context, by, &stack, take(externals), services).await?;
     Rejection::check(take(&mut matched.missing).into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
-    let digests::Pinned { mut warnings, kept } =
+    let digests::Pinned { mut warnings, kept, followers } =
         digests::pin(context, by, &stack, services, pulls, reused_builds).await?;
     warnings.extend(survey_engines(context, services).await?);
     services.extend(others);
-    let (decided, mut unnamed) = decide(context, by, &stack, take(services), take(paths), options).await?;
+    let (mut decided, mut unnamed) = decide(context, by, &stack, take(services), take(paths), options, false).await?;
+    digests::keep_found_images(context, &stack, &mut decided, followers).await?;
     let image_notes = approve_uploads(context, &stack, &decided, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, options).await?;
     let mut notes: Vec<String> = decided.remarks().collect();
@@ -215,11 +238,18 @@ async fn prepare(
         let decided = decided.clone();
         let policies = policies.clone();
         let options = options.clone();
-        notes = context.handle.read(move |node| forecast(node, &stack, &decided, &policies, &options)).await??.notes;
+        let predict = move |node: &Node| forecast(node, &stack, &decided, &policies, &options, None);
+        notes = context.handle.read(predict).await??.notes;
     }
     notes.extend(protection_notes);
     notes.extend(image_notes);
     let data_warnings = decided.warnings().collect();
+    if let Some(only) = only {
+        // The deploy of another service has to find its data itself, or it would not keep the host's image.
+        let used: Vec<_> =
+            only.iter().filter_map(|it| decided.services.get(it)).flat_map(|it| it.spec.data(&stack)).collect();
+        decided.homes.retain(|found| !found.may_have_data || used.contains(&found.volume));
+    }
     record_homes(context, &by.elevate(), decided.homes).await?;
     for volume in decided.detached {
         context.submit(by, Request::DetachData { volume }).await?;
@@ -322,6 +352,7 @@ async fn decide(
     mut services: BTreeMap<ServiceName, Service>,
     paths: BTreeMap<String, LocalPath>,
     options: &DeployOptions,
+    is_moving_in: bool,
 ) -> Result<(Decided, Vec<UnnamedVolumesRow>), Rejection> {
     let mut cluster = context.read_storage(Some(stack.clone())).await?;
     // The storage rules assume that the client's paths are on this node. Over SSH, they are on no node.
@@ -333,7 +364,11 @@ async fn decide(
     options.keep_counts(&mut services, |name| Some(cluster.in_force.get(name)?.mode));
     // A port at a floating address ties its service to no host, which matters for the place of its data.
     let name = stack.clone();
+    let origin = options.clone();
     let resolve = move |node: &Node| {
+        if is_moving_in || node.view().moved_in_on(&name, &origin).is_some() {
+            port_variable::turn_off(&mut services);
+        }
         cluster_ports::resolve(node.view(), &name, &mut services);
         services
     };
@@ -345,7 +380,10 @@ async fn decide(
         let nodes = cluster.nodes.keys().copied().filter(|node| !cluster.down.contains(node)).collect();
         survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await
     };
-    let (survey, unnamed) = tokio::join!(survey, unnamed::describe(context, &cluster, stack, changed));
+    let (mut survey, unnamed) = tokio::join!(survey, unnamed::describe(context, &cluster, stack, changed));
+    if is_moving_in {
+        move_in::overlook_compose(&mut survey, context.me);
+    }
     // The right to mount a host's path is no right to spread it.
     if by.grant.is_admin() {
         survey::fetch_contents(context.me, &context.net, &mut deploy, &cluster, &survey).await;
@@ -372,7 +410,7 @@ async fn decide_protection(
 
 /// Records on all nodes where data was found. A node that saw the services first would start them without the data.
 async fn record_homes(context: &Context, by: &Caller, homes: Vec<FoundHome>) -> Result<(), Rejection> {
-    let write = |FoundHome { volume, node, stack }| async move {
+    let write = |FoundHome { volume, node, stack, .. }| async move {
         let request = Request::SetVolumeHome {
             volume,
             node: Some(node),

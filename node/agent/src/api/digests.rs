@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_core::contract::Rejection;
+use dunlin_core::data::deploy::Decided;
+use dunlin_core::images::found::{self, Followers};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::{check_reference, name_to_choose_from};
 use dunlin_core::images::{self, LocalImage, Lookup, Pinning, PullPolicy, Resolved};
@@ -11,7 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
 use dunlin_host::clock;
 use futures_util::{StreamExt as _, stream};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::caller::Caller;
 use super::context::Context;
@@ -21,6 +23,8 @@ use crate::images::peers::RESOLVE_IMAGE;
 const MAX_LOOKUPS: usize = 32;
 /// Timeout for all lookups of a deploy. The CLI waits 15 s longer than its own timeout.
 const ALL_LOOKUPS: Duration = Duration::from_secs(10);
+/// Timeout for the answer of a host with found data. It may have to ask the registry, which gets 5 s.
+const HOME_LOOKUP: Duration = Duration::from_secs(7);
 /// How many nodes are tried for one lookup. A node may be down, or too old to know the request.
 const MAX_ENGINES: usize = 3;
 
@@ -29,6 +33,8 @@ pub(super) struct Pinned {
     pub(super) warnings: Vec<String>,
     /// The services for which an admin keeps the upload of a user.
     pub(super) kept: BTreeMap<ServiceName, StoredImage>,
+    /// The services for [`keep_found_images`].
+    pub(super) followers: Followers,
 }
 
 /// Pins the images of a deploy to digests.
@@ -55,19 +61,45 @@ pub(super) async fn pin(
         services.values().try_for_each(|service| check_reference(service, &uploads))?;
     }
     let mut warnings = pinning.choose_uploads(services, policies, reused, &uploads);
+    let followers = pinning.list_followers(services, policies);
     let engines = pinning.engines.as_slice();
     let answer = |lookup: Lookup| async move { resolve(context, engines, &lookup).await.map(|found| (lookup, found)) };
     let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
     let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
-    warnings.extend(pinning.apply(services, policies, &answers.into_iter().flatten().collect()));
-    Ok(Pinned { warnings, kept })
+    let answers = answers.into_iter().flatten().collect();
+    pinning.check_refusals(services, policies, &answers)?;
+    warnings.extend(pinning.apply(services, policies, &answers));
+    Ok(Pinned { warnings, kept, followers })
+}
+
+/// Gives the services that start on found data the images that the data's host has.
+pub(super) async fn keep_found_images(
+    context: &Context,
+    stack: &StackName,
+    decided: &mut Decided,
+    followers: Followers,
+) -> Result<(), Rejection> {
+    if followers.is_empty() {
+        return Ok(());
+    }
+    let stack = stack.clone();
+    let copy = decided.clone();
+    let inquiries = context.handle.read(move |node| node.list_found_images(&stack, &copy, &followers)).await?;
+
+    let ask = |inquiry: found::Inquiry| async move {
+        let answer = timeout(HOME_LOOKUP, resolve(context, &[inquiry.home], &inquiry.lookup())).await;
+        (inquiry, answer.ok().flatten())
+    };
+    let answers: Vec<_> = stream::iter(inquiries).map(ask).buffered(MAX_LOOKUPS).collect().await;
+    found::keep_images(decided, answers);
+    Ok(())
 }
 
 /// Has an engine look an image up in its registry. None if no engine answers.
 pub(super) async fn ask_registry(context: &Context, image: &str) -> Result<Option<Resolved>, Rejection> {
     let engines = context.handle.read(|node| images::engines(node.view())).await?;
     let lookup = Lookup { image: image.to_owned(), local: LocalImage::Ignored };
-    Ok(tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await.ok().flatten())
+    Ok(timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await.ok().flatten())
 }
 
 /// Returns the answer of the first reachable engine.

@@ -45,6 +45,7 @@ async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Rejection
     checks.extend(doctor::check_network(network).await);
     doctor::add_free_space(&mut checks, &settings.data_dir).await;
     checks.extend(crate::engines::check_limits(&context.drivers).await);
+    checks.extend(crate::engines::check_logs(&context.drivers).await);
     checks.extend(doctor::check_selinux(&context.drivers).await);
     let at = context.at.ip();
     let now = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(at)).await;

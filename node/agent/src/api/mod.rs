@@ -29,6 +29,7 @@ mod http;
 mod images;
 mod logs;
 mod lookup;
+mod move_in;
 mod moves;
 mod network;
 mod nodes;
@@ -118,6 +119,7 @@ fn router() -> Router {
     upgrade::add_routes(&mut router);
     usage::add_routes(&mut router);
     volumes::add_routes(&mut router);
+    move_in::add_routes(&mut router);
     moves::add_routes(&mut router);
     copies::add_routes(&mut router);
     backups::add_routes(&mut router);

@@ -20,10 +20,13 @@ use super::copies::list_with_missing_tails;
 use super::router::{ApiCall, Router};
 use crate::data::copies::host_paths::{find_bare_mount_point, list_missing};
 use crate::data::copies::peers::{BARE_MOUNT_POINT, MISSING_PATHS};
+use crate::data::copies::readiness::inspect_images;
 use crate::data::survey::{DATABASES, select_databases};
 
 /// How long a forecast waits for a host to look at its paths. A guess.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a forecast waits for an engine to look at its images. A guess: one that unpacks a layer is slow.
+const IMAGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn add_routes(router: &mut Router) {
     router.add_listing::<ListNodes>(query::nodes);
@@ -38,8 +41,7 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
     let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
     let supposed = call.context.handle.read(suppose).await??;
-    let supposed = check_journals(&call.context, supposed).await?;
-    let mut supposed = check_host_paths(&call.context, supposed).await?;
+    let mut supposed = check_hosts(&call.context, supposed).await?;
     let is_promotion = |change: &DataChange| [DataChange::PROMOTE, DataChange::TAKE_OVER].contains(&&*change.action);
     if supposed.data.iter().any(is_promotion) {
         let (rows, missing_tails) = list_with_missing_tails(&call.context).await?;
@@ -67,8 +69,7 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         else {
             continue;
         };
-        let supposed = check_journals(&call.context, supposed).await?;
-        let supposed = check_host_paths(&call.context, supposed).await?;
+        let supposed = check_hosts(&call.context, supposed).await?;
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
                 let row = RiskRow { stack: application.stack.clone(), nodes: Vec::new(), why, remedy };
@@ -79,6 +80,39 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         }
     }
     Ok(rows.into_values().collect())
+}
+
+/// Adds the risks that no record shows.
+async fn check_hosts(context: &Context, supposed: Supposed) -> Result<Supposed, Rejection> {
+    let supposed = check_journals(context, supposed).await?;
+    let supposed = check_host_paths(context, supposed).await?;
+    check_images(context, supposed).await
+}
+
+/// Adds a risk for each stack whose next host lacks an image.
+async fn check_images(context: &Context, supposed: Supposed) -> Result<Supposed, Rejection> {
+    let (needs, mut supposed) =
+        context.handle.read(move |node| (supposed.list_needed_images(node.view()), supposed)).await?;
+    let mut questions = Vec::new();
+    for need in &needs {
+        questions.push(timeout(IMAGES_TIMEOUT, async move {
+            let images = need.references().cloned().collect();
+            if need.node == context.me {
+                return Ok(context.drivers.inspect_images(&images).await);
+            }
+            inspect_images(&context.net, need.node, &images).await
+        }));
+    }
+
+    let answers = join_all(questions).await;
+    let record = move |node: &Node| {
+        for (need, answer) in needs.iter().zip(answers) {
+            let present = answer.ok().and_then(Result::ok).flatten();
+            supposed.record_images(node.view(), need, present.as_ref());
+        }
+        supposed
+    };
+    context.handle.read(record).await
 }
 
 /// Adds a risk for each service whose next host lacks a path that it mounts.

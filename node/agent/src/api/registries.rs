@@ -26,7 +26,9 @@ async fn list(call: ApiCall<ListRegistries>) -> Result<Vec<RegistryRow>, Rejecti
 /// Checks a login through the container engine, then encrypts it and writes it to the replicated state.
 async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Rejection> {
     let body = call.read_body().await?;
-    let body = Login { registry: parse_host(&body.registry)?, username: body.username, password: body.password.0 };
+    let registry = parse_host(&body.registry)?;
+    let body =
+        Login { registry: registry.clone(), username: body.username, password: body.password.0, since: clock::wall() };
     if !(1..=MAX_LOGIN_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
         return Err(RegistryRejection::InvalidUser.into());
     }
@@ -34,8 +36,7 @@ async fn login(mut call: ApiCall<AddLogin>) -> Result<WrittenBody, Rejection> {
         return Err(RegistryRejection::InvalidPassword.into());
     }
     call.context.drivers.check_login(&body).await?;
-    let registry = body.registry.clone();
-    let login = call.context.agent.run(move |agent| registries::seal(&agent.keyring, &body, clock::wall())).await?;
+    let login = call.context.agent.run(move |agent| registries::seal(&agent.keyring, &body)).await?;
     let login = login.ok_or(RegistryRejection::InvalidPassword)?;
     call.submit(Request::Sealed(SealedEdit::SetRegistryLogin { registry, login: Some(login) })).await
 }

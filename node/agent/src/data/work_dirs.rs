@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_core::{Node, query};
 use dunlin_drivers::Drivers;
-use dunlin_gossip::model::ReplicaKey;
+use dunlin_gossip::model::{FaultKind, ReplicaKey};
 use tokio::time::timeout;
 
 use crate::run::call::LoopHandle;
@@ -19,9 +19,11 @@ pub(crate) async fn sweep(handle: LoopHandle, drivers: Arc<Drivers>) {
         let _either = timeout(SWEEP, drivers.wait_for_released_directory()).await;
         let idle = drivers.idle_directories().await;
         let Ok(unneeded) = handle.read(|node| unneeded(node, idle)).await else { return };
-        if let Err(error) = drivers.remove_directories(unneeded).await {
+        let error = drivers.remove_directories(unneeded).await.err();
+        if let Some(error) = &error {
             tracing::warn!(%error, "cannot delete the directory of a replica that has left this node");
         }
+        drivers.faults().record(FaultKind::CLEANUP_FAILED, "the directory of a former replica", error);
     }
 }
 

@@ -1,9 +1,9 @@
 //! Finds the resolvers that the host itself uses.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_dns::Upstream;
-use dunlin_drivers::resolv_conf::{RESOLV_CONF, servers};
+use dunlin_drivers::resolv_conf::{PORT, RESOLV_CONF, servers};
 
 /// The upstream servers of systemd-resolved, on hosts that use its stub.
 const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
@@ -21,7 +21,7 @@ fn conf(path: &str) -> String {
 }
 
 /// The resolvers that the host uses now.
-pub(super) fn read_upstreams() -> Vec<Upstream> {
+pub(crate) fn read_upstreams() -> Vec<Upstream> {
     upstreams(&host_conf(), || conf(BEHIND_RESOLVED))
 }
 
@@ -36,6 +36,13 @@ fn upstreams(host: &str, of_resolved: impl FnOnce() -> String) -> Vec<Upstream> 
     let all =
         named.into_iter().map(|address| (address, false)).chain(behind.into_iter().map(|address| (address, true)));
     all.map(|(address, is_fallback)| Upstream { zone: None, address, is_fallback }).collect()
+}
+
+/// The resolvers of containers: the engine's `dns`, and the host's in case those forward back to this node.
+pub(super) fn container_upstreams(engine: &[IpAddr], host: &[Upstream]) -> Vec<Upstream> {
+    let own = engine.iter().map(|ip| Upstream { zone: None, address: SocketAddr::new(*ip, PORT), is_fallback: false });
+    let host = host.iter().filter(|upstream| !upstream.is_fallback);
+    own.chain(host.map(|upstream| Upstream { is_fallback: true, ..upstream.clone() })).collect()
 }
 
 #[cfg(test)]

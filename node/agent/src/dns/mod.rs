@@ -7,7 +7,7 @@ pub(crate) mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,8 +25,9 @@ use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use dunlin_names::{Instance, NameChange, NameStatus, PendingChanges, Zone};
 use dunlin_network::{Host, NetworkMap, NetworkNames};
-use host_resolver::{host_conf, read_upstreams};
+use host_resolver::{container_upstreams, host_conf, read_upstreams};
 
+use crate::network::dockerd::DaemonSettings;
 use crate::settings::{DNS, Settings, WorkloadDns};
 
 /// How often to refresh the host's resolvers and the round-trip times, which decide which nodes are near.
@@ -55,6 +56,8 @@ pub(crate) struct NameServer {
     forward: Vec<Upstream>,
     /// The host's resolvers as last read. Set only if the server forwards zones without a configured upstream to them.
     follows: Option<Vec<Upstream>>,
+    /// The folder in `/proc` of the Docker daemon whose settings were read last.
+    daemon: Option<PathBuf>,
     pending: PendingChanges,
     /// The earliest time for the next snapshot.
     publish_at: Instant,
@@ -66,6 +69,8 @@ pub(crate) struct NameServer {
     handed_over: usize,
     /// When the round-trip times are next refreshed.
     measure_at: Instant,
+    /// Why the server does not listen at the host's pool address.
+    pub(crate) pool_error: Option<String>,
 }
 
 impl NameServer {
@@ -106,6 +111,7 @@ impl NameServer {
         let cluster = config.cluster.clone();
         let forward = config.forward.clone();
         let server = DnsServer::start(config)?;
+        server.set_container_listeners(vec![host_network_address(me)]);
         let workloads = settings.workload_dns;
         let mut names = Self {
             server,
@@ -114,6 +120,7 @@ impl NameServer {
             cluster,
             forward,
             follows: None,
+            daemon: None,
             pending: PendingChanges::default(),
             publish_at: Instant::ZERO,
             workloads,
@@ -121,6 +128,7 @@ impl NameServer {
             knows_zone: false,
             handed_over: 0,
             measure_at: Instant::ZERO,
+            pool_error: None,
         };
         if let WorkloadDns::At(ip) = workloads {
             names.set_container_address(ip);
@@ -167,8 +175,37 @@ impl NameServer {
         self.read_host();
     }
 
+    /// Reads the DNS settings of a Docker daemon that is new. A daemon does not change them while it runs.
+    fn follow_engine(&mut self) {
+        let is_known = self.daemon.as_deref().is_some_and(Path::exists);
+        // A Docker daemon beside Podman runs none of this node's containers.
+        if is_known || self.workloads == WorkloadDns::Off || self.resolvers.is_bridge_expected() {
+            return;
+        }
+        let process = DaemonSettings::find_process();
+        let engine = match process.as_deref().and_then(DaemonSettings::of_process) {
+            Some(daemon) => daemon.dns(),
+            // Containers may outlive a daemon that has stopped.
+            None if self.daemon.is_some() => return,
+            None => DaemonSettings::of_default_file().dns(),
+        };
+        self.daemon = process;
+        if engine == self.resolvers.engine() {
+            return;
+        }
+
+        tracing::info!(?engine, "containers get the engine's DNS settings");
+        let ip = host_network_address(self.me);
+        let needs_address = !engine.servers.is_empty() && self.resolvers.process_server().is_some();
+        let for_host_network = (needs_address && self.listen(ip).is_ok()).then_some(ip);
+        self.resolvers.set_engine(engine, for_host_network);
+        self.follow_host();
+        self.read_host();
+    }
+
     /// Listens on the bridge address, once that is known. If that fails, containers use their engine's resolver.
     pub(crate) fn serve_containers(&mut self, bridge: Option<IpAddr>) {
+        self.follow_engine();
         let (WorkloadDns::Auto, Some(ip)) = (self.workloads, bridge) else { return };
         // Try only once: a port that another program holds is unlikely to become free.
         self.workloads = WorkloadDns::At(ip);
@@ -186,8 +223,9 @@ impl NameServer {
     pub(crate) fn set_network(&mut self, map: Arc<NetworkMap>) {
         let address = map.hosts.get(&self.me).and_then(Host::pool_address).map(IpAddr::V4);
         let here = address.filter(|ip| self.workloads != WorkloadDns::Off && self.listen_in_pool(*ip));
-        let names = NetworkNames::new(Arc::clone(&map), self.me).with_search_domains(self.resolvers.host_domains());
-        self.server.set_network(names, self.resolvers.process_server());
+        let names = NetworkNames::new(Arc::clone(&map), self.me).with_search_domains(self.resolvers.default_domains());
+        let on_host = self.resolvers.process_server().map(|ip| vec![ip, host_network_address(self.me)]);
+        self.server.set_network(names, on_host.unwrap_or_default());
         self.resolvers.set_network(&map, self.me, here);
         let is_published = map.ingress.ports.contains_key(&Port { protocol: Protocol::Udp, number: PORT });
         if self.server.set_port_published(is_published) && self.follows.is_some() {
@@ -202,8 +240,10 @@ impl NameServer {
             && let Err(error) = self.server.listen_early(at)
         {
             tracing::warn!(%error, "cannot serve DNS to containers in the service network");
+            self.pool_error = Some(format!("{error}; free the port, and restart the agent"));
             return false;
         }
+        self.pool_error = None;
         if self.follows.is_none() {
             self.forward_all();
         }
@@ -218,6 +258,7 @@ impl NameServer {
 
     /// Makes `ip` the name server of containers.
     fn set_container_address(&mut self, ip: IpAddr) {
+        self.server.set_container_listeners(vec![ip, host_network_address(self.me)]);
         self.resolvers.set_container_server(ip);
         self.forward_all();
     }
@@ -235,6 +276,8 @@ impl NameServer {
     fn follow_host(&mut self) {
         let Some(known) = &mut self.follows else { return };
         let servers = read_upstreams();
+        let for_containers = container_upstreams(&self.resolvers.engine().servers, &servers);
+        self.server.forward_for_containers(&[self.forward.as_slice(), for_containers.as_slice()].concat());
         if *known != servers {
             let upstreams: Vec<Upstream> = self.forward.iter().chain(&servers).cloned().collect();
             *known = servers;
@@ -283,6 +326,10 @@ impl NameServer {
             self.measure_at = now + MEASURE_EVERY;
             self.server.set_round_trips(&round_trips());
             self.server.set_name_servers(self.answering());
+            // The search for a daemon reads all of `/proc`, so a host that never had one is searched only on news.
+            if self.daemon.is_some() {
+                self.follow_engine();
+            }
             self.follow_host();
         }
     }
@@ -351,6 +398,14 @@ fn process_address(me: NodeId) -> IpAddr {
     // A node id is a hash, so its first bytes are uniformly distributed.
     let [a, b, c, ..] = me.0;
     Ipv4Addr::new(127, a % 254 + 1, b, c).into()
+}
+
+/// The loopback address at which containers on the host's network query this node, if the engine has its own `dns`.
+/// Nothing else tells their queries from those of processes.
+fn host_network_address(me: NodeId) -> IpAddr {
+    let mut other = me;
+    other.0[2] ^= 1;
+    process_address(other)
 }
 
 /// The pause after a snapshot that took `took` to build.

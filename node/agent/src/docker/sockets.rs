@@ -16,7 +16,7 @@ use dunlin_core::docker::Client;
 use dunlin_docker::Catalog;
 use dunlin_drivers::Drivers;
 use dunlin_gossip::hash::hash64_with;
-use dunlin_gossip::model::AllocId;
+use dunlin_gossip::model::{AllocId, FaultKind};
 use dunlin_ingress::proxy::{self, Proxy, SocketRoute};
 use futures_util::future::join_all;
 use tokio::net::UnixListener;
@@ -75,6 +75,7 @@ impl Sockets {
             clients.iter().map(|(alloc, client)| (*alloc, path(&self.folder, client, "sock"))).collect();
         let offer = |path: &PathBuf| opened.as_ref().map(|()| path.clone()).map_err(ToString::to_string);
         self.drivers.offer_sockets(paths.iter().map(|(alloc, path)| (*alloc, offer(path))).collect());
+        self.drivers.faults().record(FaultKind::SOCKETS_CLOSED, "", opened.as_ref().err());
         self.remounting.try_join_next();
         match opened {
             Err(error) => tracing::warn!(%error, "cannot open the cluster's Docker sockets"),

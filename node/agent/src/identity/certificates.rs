@@ -95,6 +95,12 @@ impl CertManager {
         (self.lifetime / 30).clamp(*CHECK_INTERVAL.start(), *CHECK_INTERVAL.end())
     }
 
+    /// The last error, if a step of renewal or rotation is still due.
+    pub(crate) fn find_lasting_error(&self, node: &Node) -> Option<&str> {
+        let error = self.last_error.as_deref()?;
+        self.step(node).is_some().then_some(error)
+    }
+
     /// Returns the next step of renewal or rotation, if one is due.
     fn step(&self, node: &Node) -> Option<Step> {
         let credentials = self.net.credentials();

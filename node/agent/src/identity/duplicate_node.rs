@@ -1,36 +1,35 @@
 //! Detects a duplicate node: two agents with the same keys, one of them on a copy of the other's data directory. One of
-//! the two must exit.
+//! the two is [turned away](super::turned_away), and its [standing](super::standing) decides which.
 //!
 //! Peers report the same thing for a duplicate as for a stale disk: a newer generation of this node. So an agent that
 //! starts, or that gets this report, first dials the node's last address on its disk. An agent that answers with the
-//! same keys is a duplicate. The later of the two exits: the one that is starting, or else the one with the shorter
-//! uptime. It also stops its workloads ([`stop_workloads`]).
+//! same keys is a duplicate. An agent that starts on another machine also asks its peers whether they still hear the
+//! node, because the other agent may have the same address, or a new one.
 //!
-//! If both have moved since the copy was made, neither finds the other: peers talk only to the newest generation, and
-//! tell an older one only that it is stale. The two then keep overtaking each other, which a stale disk never causes.
-//! An agent exits after it is overtaken several times. The agent that ran first tolerates one more time, so the later
-//! one exits. For this, each must find its peers again after its state was dropped ([`PeerAddresses`]).
+//! If all that fails, the two keep overtaking each other, which a stale disk never causes: peers talk only to the
+//! newest generation, and tell an older one only that it is stale. An agent is turned away after it is overtaken
+//! several times. For this, each must find its peers again after its state was dropped ([`PeerAddresses`]).
 //!
 //! This module does not decide which copy has the right data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
-use dunlin_drivers::quit;
-use dunlin_drivers::resolvers::Resolvers;
 use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, RosterEntry};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Instant;
-use dunlin_gossip::wire::{Kind, RecordId};
-use dunlin_transport::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
+use dunlin_gossip::wire::{Kind, Record, RecordId};
+use dunlin_transport::{AgentPhase, DuplicateCheck, Net};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 
+use super::standing::Standing;
 use crate::error::AgentError;
-use crate::run::StopSignals;
 use crate::settings::Settings;
 
 /// Being overtaken this many times within [`WINDOW`] proves a duplicate. A stale disk explains one time, and a second
@@ -38,36 +37,102 @@ use crate::settings::Settings;
 const MAX_OVERTAKES: usize = 3;
 /// A guess: far longer than three starts take, and far shorter than the time between two restores of a disk.
 const WINDOW: Duration = Duration::from_secs(600);
-/// An agent that ran undisturbed this long started before its duplicate. The later agent is overtaken within seconds of
-/// its start.
-const UNDISTURBED: Duration = Duration::from_secs(60);
+/// The most peers that are asked whether they hear this node. A guess.
+const MAX_WITNESSES: usize = 32;
 
-/// The file with the address at which a duplicate was found. A service manager restarts the agent at once, and the
-/// records that had this address may be gone from the disk by then.
+/// The file with the address at which a duplicate was found, or may return. The records may lose that address.
 const DUPLICATE_FILE: &str = "twin";
 
-/// Returns the addresses of this node in earlier boots according to its disk, except the current one. Also adds the
-/// node to its own address book, which lets two agents with the same keys recognise each other.
-pub(crate) fn own_addresses(
-    settings: &Settings,
-    net: &Net,
-    entry: Option<RosterEntry>,
-    header: Option<NodeHeader>,
-    at: SocketAddr,
-) -> Vec<SocketAddr> {
-    let Some(entry) = entry else { return Vec::new() };
-    let addresses = last_addresses(&entry.addresses, header.map(|header| header.addresses));
-    net.update_peer(&PeerChange::Admitted { entry, addresses: addresses.clone() });
-    let found = fs::read_to_string(settings.data_dir.join(DUPLICATE_FILE)).unwrap_or_default();
-    let found = found.parse::<SocketAddr>().ok();
-    let all: BTreeSet<SocketAddr> = addresses.into_iter().chain(found).filter(|address| *address != at).collect();
-    all.into_iter().collect()
+/// A member according to the records on a disk.
+#[derive(Debug)]
+pub(crate) struct StoredMember {
+    pub(crate) entry: RosterEntry,
+    pub(crate) header: Option<NodeHeader>,
 }
 
-/// Returns the addresses at which the node last ran, or else those of its admission. Dialling both would delay each
-/// start of a moved node by a second, which is as long as peers wait before they take over its work.
-fn last_addresses(admitted: &[SocketAddr], ran: Option<Vec<SocketAddr>>) -> Vec<SocketAddr> {
-    ran.unwrap_or_else(|| admitted.to_vec())
+impl StoredMember {
+    pub(crate) fn read(records: &[Record], node: NodeId) -> Option<Self> {
+        let newest =
+            |id: RecordId| records.iter().filter(|record| *record.id() == id).max_by_key(|record| record.hlc());
+        let entry = newest(RecordId::roster(node))?.read_as()?;
+        Some(Self { entry, header: newest(RecordId::header(node)).and_then(Record::read_as) })
+    }
+
+    /// Reads the other members, at most [`MAX_WITNESSES`].
+    pub(crate) fn read_peers(records: &[Record], me: NodeId) -> Vec<Self> {
+        let nodes = |kind| -> BTreeSet<NodeId> {
+            records.iter().map(Record::id).filter(|id| id.kind == kind).filter_map(RecordId::roster_node).collect()
+        };
+        let members = &nodes(Kind::ROSTER) - &nodes(Kind::REMOVAL);
+        let peers = members.into_iter().filter(|node| *node != me);
+        peers.filter_map(|node| Self::read(records, node)).take(MAX_WITNESSES).collect()
+    }
+
+    /// The addresses at which it last ran, or else those of its admission. Dialling both would delay each start of a
+    /// moved node by a second, which is as long as peers wait before they take over its work.
+    pub(crate) fn addresses(&self) -> &[SocketAddr] {
+        self.header.as_ref().map_or(&self.entry.addresses, |header| &header.addresses)
+    }
+
+    /// Adds it to the address book. This node's own entry lets two agents with the same keys recognise each other.
+    pub(crate) fn introduce(&self, net: &Net) {
+        net.update_peer(&PeerChange::Admitted { entry: self.entry.clone(), addresses: self.addresses().to_vec() });
+    }
+}
+
+/// Looks for a duplicate before a boot at the address `at`. Returns the addresses at which one may run later.
+pub(crate) async fn check_at_boot(
+    settings: &Settings,
+    net: &Net,
+    records: &[Record],
+    me: NodeId,
+    at: SocketAddr,
+    standing: &Standing,
+) -> Result<Vec<SocketAddr>, AgentError> {
+    let Some(own) = StoredMember::read(records, me) else { return Ok(Vec::new()) };
+    own.introduce(net);
+    let found = fs::read_to_string(settings.data_dir.join(DUPLICATE_FILE)).ok().and_then(|text| text.parse().ok());
+    let mut elsewhere: BTreeSet<SocketAddr> = own.addresses().iter().copied().chain(found).collect();
+    // A copy inherits `--advertise`, which still leads to the original.
+    if !standing.is_on_new_machine() || dunlin_host::has_address(at.ip()) {
+        elsewhere.remove(&at);
+    }
+    let elsewhere: Vec<SocketAddr> = elsewhere.into_iter().collect();
+    let has_won = check(settings, net, &elsewhere, standing.phase()).await?;
+    if !standing.is_on_new_machine() {
+        if !has_won {
+            forget_address(&settings.data_dir);
+        }
+        return Ok(elsewhere);
+    }
+
+    // The original may return to its address, which this boot replaces in the records.
+    if found.is_none()
+        && let Some(address) = elsewhere.first()
+    {
+        save_address(settings, *address);
+    }
+    let peers = StoredMember::read_peers(records, me);
+    // The only node of a cluster never has a link, and must settle too.
+    if peers.is_empty() {
+        standing.first_link().get_or_init(std::time::Instant::now);
+    }
+    if standing.is_first_boot()
+        && let Some(other) = ask_peers(net, &peers).await
+    {
+        return Err(record_duplicate(settings, other));
+    }
+    Ok(elsewhere)
+}
+
+/// Returns the address from which some peer hears this node. This agent must not have sent packets yet.
+pub(crate) async fn ask_peers(net: &Net, peers: &[StoredMember]) -> Option<SocketAddr> {
+    let mut answers = FuturesUnordered::new();
+    for peer in peers {
+        peer.introduce(net);
+        answers.extend(peer.addresses().iter().map(|address| net.find_duplicate(peer.entry.node, *address)));
+    }
+    answers.filter_map(std::future::ready).next().await
 }
 
 /// Looks for a duplicate at the addresses. Fails if one answers and keeps running. Returns true if one answers and
@@ -89,8 +154,6 @@ pub(crate) async fn check(
             }
         }
     }
-    // No duplicate is there, so later starts need not dial the saved address.
-    let _was_none = fs::remove_file(settings.data_dir.join(DUPLICATE_FILE));
     Ok(false)
 }
 
@@ -100,47 +163,15 @@ pub(crate) fn record_duplicate(settings: &Settings, at: SocketAddr) -> AgentErro
     AgentError::Clone { at, data: settings.data_dir.clone() }
 }
 
+/// Deletes the saved address, so that later starts do not wait for an answer from there.
+pub(super) fn forget_address(data: &Path) {
+    let _was_none = fs::remove_file(data.join(DUPLICATE_FILE));
+}
+
 fn save_address(settings: &Settings, at: SocketAddr) {
     if let Err(error) = fs::write(settings.data_dir.join(DUPLICATE_FILE), at.to_string()) {
         tracing::warn!(%error, "cannot save the duplicate node's address; the next start may not find it");
     }
-}
-
-/// Returns the other agent's host, if this agent exits because that agent answered.
-///
-/// Returns none for an agent that was only overtaken. Two duplicates that cannot reach each other, and are restarted
-/// whenever they exit, exit in turn. If they stopped their workloads, nothing would run for long.
-pub(crate) fn duplicate_host(error: &AgentError) -> Option<IpAddr> {
-    let AgentError::Clone { at, .. } = error else { return None };
-    Some(at.ip())
-}
-
-/// Stops the workloads started from this data directory, because the duplicate at `other_host` runs the same ones. No
-/// agent may be running on the directory: it would start them again.
-pub(crate) fn stop_workloads(settings: &Settings, other_host: IpAddr) {
-    let data = &settings.data_dir;
-    // Without keys and credentials, no workload was ever started.
-    let (Ok(Some(keys)), Ok(Some(credentials))) = (NodeKeys::load(data), Credentials::load(data)) else { return };
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return tracing::error!(%error, "cannot stop the workloads of this data directory"),
-    };
-    runtime.block_on(async {
-        let resolvers = Arc::new(Resolvers::new(&settings.domain));
-        let ended = async {
-            quit::stop_workloads(data, credentials.cluster, keys.id(), resolvers, other_host).await;
-            // Two tunnels with one key take each other's packets. A shared host has only the other agent's tunnel.
-            if !dunlin_host::has_address(other_host) {
-                crate::network::remove_for_good(data).await;
-            }
-        };
-        let Ok(mut signals) = StopSignals::listen() else { return ended.await };
-        tokio::select! {
-            () = ended => {}
-            // The keepers complete the stop on their own.
-            name = signals.wait() => tracing::info!("{name}: the agent exits before its workloads have stopped"),
-        }
-    });
 }
 
 /// The last published addresses of peers. After its state is dropped, a node knows only their addresses of admission.
@@ -168,42 +199,32 @@ impl PeerAddresses {
 }
 
 /// Records when this process was overtaken: peers reported a newer generation of its node that it could not reach.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OvertakeHistory {
     times: Vec<Instant>,
-    /// When it was last overtaken, or else when the process started.
-    last: Instant,
-    /// True if it had run undisturbed before the first entry of `times`.
-    started_first: bool,
+    /// The agent's [tolerance](Standing::tolerance) at the first entry of `times`.
+    tolerance: usize,
 }
 
 impl OvertakeHistory {
-    /// Creates an empty record for a process that starts at `now`.
-    pub(crate) const fn new(now: Instant) -> Self {
-        Self { times: Vec::new(), last: now, started_first: false }
-    }
-
     /// Records that the process was overtaken. True if only a duplicate explains that, and this agent must exit.
-    pub(crate) fn record(&mut self, now: Instant) -> bool {
+    pub(crate) fn record(&mut self, now: Instant, tolerance: usize) -> bool {
         self.times.retain(|at| now.since(*at) < WINDOW);
         if self.times.is_empty() {
-            self.started_first = now.since(self.last) >= UNDISTURBED;
+            self.tolerance = tolerance;
         }
-        self.last = now;
         self.times.push(now);
-        self.times.len() >= MAX_OVERTAKES + usize::from(self.started_first)
+        self.times.len() >= MAX_OVERTAKES + self.tolerance
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::path::PathBuf;
-
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation};
     use dunlin_gossip::model::{NodeName, Platform, Resources};
     use dunlin_gossip::time::Wall;
-    use dunlin_gossip::wire::{Record, Stamp, codec};
+    use dunlin_gossip::wire::{Stamp, codec};
 
     use super::*;
 
@@ -262,46 +283,32 @@ pub(crate) mod tests {
     fn admission_address_is_used_until_the_node_has_run() {
         let admitted = SocketAddr::from(([192, 0, 2, 1], 7400));
         let ran = SocketAddr::from(([192, 0, 2, 2], 7400));
-        assert_eq!(last_addresses(&[admitted], None), [admitted]);
-        assert_eq!(last_addresses(&[admitted], Some(vec![ran])), [ran]);
+        assert_eq!(StoredMember { entry: entry(admitted), header: None }.addresses(), [admitted]);
+        assert_eq!(StoredMember { entry: entry(admitted), header: Some(header(ran)) }.addresses(), [ran]);
     }
 
-    #[test]
-    fn overtaken_agent_does_not_stop_its_workloads() {
-        let at = SocketAddr::from(([192, 0, 2, 1], 7400));
-        let data = PathBuf::from("/srv/dunlin");
-        assert_eq!(duplicate_host(&AgentError::Overtaken { data: data.clone() }), None);
-        assert_eq!(duplicate_host(&AgentError::Clone { at, data }), Some(at.ip()));
+    fn after(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
     }
 
     #[test]
     fn duplicate_node_is_detected_after_three_overtakes_within_the_window() {
-        let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let mut overtaken = OvertakeHistory::new(after(0));
-        assert!(!overtaken.record(after(0)) && !overtaken.record(after(599)));
-        assert!(!overtaken.record(after(600)), "the first is too long ago");
-        assert!(overtaken.record(after(620)));
+        let mut overtaken = OvertakeHistory::default();
+        assert!(!overtaken.record(after(0), 0) && !overtaken.record(after(599), 0));
+        assert!(!overtaken.record(after(600), 0), "the first is too long ago");
+        assert!(overtaken.record(after(620), 0));
     }
 
     #[test]
-    fn later_duplicate_node_exits_first() {
-        let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let mut earlier = OvertakeHistory::new(after(0));
-        let mut later = OvertakeHistory::new(after(100));
-        // Each restart of one agent overtakes the other. The later agent overtakes first.
-        let ended = (101..).find_map(|at| {
-            let (who, agent) = if at % 2 == 1 { ("earlier", &mut earlier) } else { ("later", &mut later) };
-            agent.record(after(at)).then_some(who)
+    fn duplicate_node_with_less_tolerance_at_the_beginning_exits_first() {
+        let mut original = OvertakeHistory::default();
+        let mut copy = OvertakeHistory::default();
+        // Each restart of one agent overtakes the other. The copy overtakes first, and gains standing meanwhile.
+        let ended = (1..).find_map(|at| match at {
+            1 | 3 | 5 | 7 => original.record(after(at), 1).then_some("original"),
+            2 => copy.record(after(at), 0).then_some("copy"),
+            _ => copy.record(after(at), 2).then_some("copy"),
         });
-        assert_eq!(ended, Some("later"));
-    }
-
-    #[test]
-    fn agent_overtaken_long_ago_counts_as_the_earlier_duplicate() {
-        let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let mut overtaken = OvertakeHistory::new(after(0));
-        assert!(!overtaken.record(after(5)), "a stale disk");
-        let times = [10_000, 10_005, 10_010, 10_015].map(|at| overtaken.record(after(at)));
-        assert_eq!(times, [false, false, false, true]);
+        assert_eq!(ended, Some("copy"));
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::contract::{Rejection, Reply, Request, TokenRejection};
+use dunlin_core::contract::{AgentRejection, Rejection, Reply, Request, TokenRejection};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
@@ -43,6 +43,8 @@ impl Newcomer {
                 attempt.accept(certificate, admission.records);
                 None
             }
+            // Dropping the attempt tells the new node to try again.
+            (_, Reply::Rejected(Rejection::Agent(AgentRejection::Busy))) => None,
             (Self::Checking(attempt), Reply::Rejected(rejection)) => {
                 attempt.refuse(token_refusal(&rejection));
                 None

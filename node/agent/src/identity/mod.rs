@@ -3,7 +3,11 @@
 pub(crate) mod certificates;
 pub(crate) mod duplicate_node;
 pub(crate) mod join;
+mod join_retry;
 pub(crate) mod lan;
 pub mod lock;
 pub(crate) mod seeds;
+pub mod separate;
 pub mod setup;
+pub(crate) mod standing;
+pub mod turned_away;

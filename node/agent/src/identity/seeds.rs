@@ -147,7 +147,7 @@ mod tests {
             keys,
             credentials,
             generation: Generation(1),
-            since: std::time::Instant::now(),
+            since: Default::default(),
         };
         (Net::start(config, events).await.expect("a free port"), queue)
     }

@@ -21,16 +21,13 @@ use dunlin_transport::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, To
 use tokio::time::{Instant, timeout};
 
 use crate::disk::{self, DiskError};
+use crate::identity::join_retry::JoinRetry;
 use crate::identity::lock::{DataLock, LockError};
 use crate::network::forget_key;
 use crate::settings::Settings;
 
-/// How long to retry seeds that do not answer. Services may start in any order.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for resolving the seeds' names, if the node has a previous address to fall back on.
 const RESOLVE: Duration = Duration::from_secs(1);
-/// Pause between two join attempts.
-const JOIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a data directory is not a member of a cluster and cannot become one. Retrying is safe.
 #[derive(Debug, thiserror::Error)]
@@ -191,6 +188,18 @@ pub fn create(
 /// # Errors
 /// [`SetupError`] with the remedy.
 pub async fn load_or_join(settings: &Settings) -> Result<Membership, SetupError> {
+    load_or_join_with_progress(settings, log_wait).await
+}
+
+fn log_wait(cause: &str) {
+    tracing::warn!(cause, "not joined yet; the agent keeps trying");
+}
+
+/// Runs [`load_or_join`] for a caller without a log. While the join is retried, `report` gets the cause now and then.
+///
+/// # Errors
+/// [`SetupError`] with the remedy.
+pub async fn load_or_join_with_progress(settings: &Settings, report: fn(&str)) -> Result<Membership, SetupError> {
     let data = &settings.data_dir;
     let token = settings.token.as_deref().map(JoinToken::parse).transpose()?;
     if let Some(credentials) = Credentials::load(data)? {
@@ -214,7 +223,7 @@ pub async fn load_or_join(settings: &Settings) -> Result<Membership, SetupError>
     let token = token.ok_or_else(|| SetupError::NoToken { file: settings.token_file.clone() })?;
     clear_leftovers(data)?;
     let keys = keys(data)?;
-    let joined = join_with_retry(settings, &token, &keys).await?;
+    let joined = join_with_retry(settings, &token, &keys, report).await?;
     let mut records = Vec::new();
     for bytes in &joined.roster_records {
         match Record::read(bytes) {
@@ -233,23 +242,24 @@ async fn join_with_retry(
     settings: &Settings,
     token: &JoinToken,
     keys: &NodeKeys,
+    report: fn(&str),
 ) -> Result<dunlin_transport::Joined, SetupError> {
-    let until = Instant::now() + JOIN_TIMEOUT;
-    let mut has_warned = false;
+    let began = Instant::now();
+    let mut retry = JoinRetry::new(keys.id());
     loop {
         let address = reached_at(settings, settings.bind, resolve(&settings.join)).await;
         let name = settings.name.clone().unwrap_or_else(dunlin_host::name);
-        match dunlin_transport::join(&settings.join, token, keys, name.as_str(), &[address]).await {
+        let error = match dunlin_transport::join(&settings.join, token, keys, name.as_str(), &[address]).await {
             Ok(joined) => return Ok(joined),
-            Err(error @ JoinError::Unreachable(_)) if Instant::now() < until => {
-                if !has_warned {
-                    tracing::warn!(%error, "trying again for {} s", JOIN_TIMEOUT.as_secs());
-                    has_warned = true;
-                }
-                tokio::time::sleep(JOIN_PAUSE).await;
-            }
-            Err(error) => return Err(error.into()),
+            Err(error) => error,
+        };
+
+        let cause = error.to_string();
+        let pause = retry.on_failure(error, began.elapsed())?;
+        if retry.should_report(began.elapsed()) {
+            report(&cause);
         }
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -296,7 +306,7 @@ pub(crate) async fn resolve(seeds: &[String]) -> Option<SocketAddr> {
     None
 }
 
-fn keys(data: &Path) -> Result<NodeKeys, SetupError> {
+pub(super) fn keys(data: &Path) -> Result<NodeKeys, SetupError> {
     if let Some(keys) = NodeKeys::load(data)? {
         return Ok(keys);
     }

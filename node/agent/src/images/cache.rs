@@ -5,14 +5,14 @@
 
 use std::io::{self, Read};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::cache::{CachePlan, split};
 use dunlin_core::images::uploads::PushTimes;
-use dunlin_drivers::PullAnswer;
+use dunlin_drivers::{PullAnswer, Transfer};
 use dunlin_gossip::id::NodeId;
 use dunlin_host::clock;
 use dunlin_images::{Digest, Entry, archive};
@@ -20,6 +20,7 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::fetch::Progress;
 use super::peers::Request;
 use super::store::{ImageStore, lock, push_times};
 
@@ -63,7 +64,7 @@ impl ImageStore {
         let plan = plan.map_err(|rejection| rejection.to_string())?;
         for puller in plan.pullers {
             lock(&progress).puller = Some(puller);
-            let Some(copy) = self.wait_for_puller(puller, image).await? else { continue };
+            let Some(copy) = self.wait_for_puller(puller, image, &progress).await? else { continue };
             let peers = [puller].into_iter().chain(plan.receivers.into_iter().filter(|node| *node != puller)).collect();
             let fetched = async {
                 self.check_cache_room(copy.bytes.saturating_mul(ROOM_FACTOR)).await?;
@@ -75,7 +76,12 @@ impl ImageStore {
     }
 
     /// Has a peer pull an image, and waits for its copy. None if the peer declines, is down or has an older version.
-    async fn wait_for_puller(&self, puller: NodeId, image: &str) -> Result<Option<Entry>, String> {
+    async fn wait_for_puller(
+        &self,
+        puller: NodeId,
+        image: &str,
+        progress: &Mutex<Progress>,
+    ) -> Result<Option<Entry>, String> {
         let mut last_activity = None;
         let mut changed_at = Instant::now();
         loop {
@@ -85,7 +91,10 @@ impl ImageStore {
                 PullAnswer::Ready(copy) => return Ok(Some(copy)),
                 PullAnswer::Declined => return Ok(None),
                 PullAnswer::Failed(why) => return Err(format!("node {puller} did not get it: {why}")),
-                PullAnswer::Working { activity } if last_activity != Some(activity) => {
+                PullAnswer::Working { activity, done_bytes, total_bytes } if last_activity != Some(activity) => {
+                    // The first answer shows no progress: the counter covers all pulls of that peer.
+                    let counter = last_activity.map_or(0, |_| activity);
+                    lock(progress).at_puller = Transfer { puller: None, done_bytes, total_bytes, activity: counter };
                     last_activity = Some(activity);
                     changed_at = Instant::now();
                 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::stored::{StoreFacts, StoredImage};
 use dunlin_core::images::uploads::{PushTimes, Uploads};
+use dunlin_drivers::Faults;
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::FaultKind;
 use dunlin_host::clock;
 use dunlin_images::{Digest, Entry};
 use tokio::time::{Instant, sleep};
@@ -28,6 +30,8 @@ struct Copied {
     /// The peers tried, ending with the one that took the copy. The copy is retried if other peers rank first.
     asked: Vec<NodeId>,
     has_copy: bool,
+    /// Why no peer took a copy that is needed.
+    error: Option<String>,
     next: Instant,
 }
 
@@ -113,11 +117,16 @@ impl ImageStore {
                 Instant::now() < last.next
                     && if last.has_copy { peers.starts_with(&last.asked) } else { peers == last.asked }
             };
-            if peers.is_empty() || copied.get(&image).is_some_and(holds) {
+            if peers.is_empty() {
+                copied.remove(&image);
+                continue;
+            }
+            if copied.get(&image).is_some_and(holds) {
                 continue;
             }
             let taken = self.copy_to_first(&peers, &entry).await;
             let mut next = Instant::now() + RECHECK_AFTER;
+            let mut error = None;
             match &taken {
                 Ok(keeper) => peers.truncate(peers.iter().take_while(|peer| *peer != keeper).count() + 1),
                 // Peers with little room refuse such an image.
@@ -125,9 +134,10 @@ impl ImageStore {
                 Err(why) => {
                     tracing::warn!(image = image.name, why, "no other node keeps a copy of an image");
                     next = Instant::now() + RETRY_AFTER;
+                    error = Some(why.clone());
                 }
             }
-            copied.insert(image, Copied { asked: peers, has_copy: taken.is_ok(), next });
+            copied.insert(image, Copied { asked: peers, has_copy: taken.is_ok(), error, next });
         }
     }
 
@@ -140,13 +150,14 @@ impl ImageStore {
 }
 
 /// Maintains the store until the agent stops.
-pub(super) async fn maintain(store: Arc<ImageStore>) {
+pub(super) async fn maintain(store: Arc<ImageStore>, faults: Faults) {
     let mut copied = BTreeMap::new();
     let mut next_sweep = Instant::now() + SWEEP_EVERY;
     loop {
         sleep(LOOK_EVERY).await;
         let is_sweep_due = Instant::now() >= next_sweep;
         if !is_sweep_due && current(&store.disk.entries()).is_empty() {
+            faults.retain(FaultKind::IMAGE_NOT_COPIED, |_| false);
             continue;
         }
         let Ok(facts) = store.facts().await else { return };
@@ -156,5 +167,8 @@ pub(super) async fn maintain(store: Arc<ImageStore>) {
             next_sweep = Instant::now() + SWEEP_EVERY;
         }
         store.keep_copies(&facts, &mut copied).await;
+
+        let errors = copied.iter().filter_map(|(image, last)| Some((image.name.as_str(), last.error.as_ref()?)));
+        faults.replace(FaultKind::IMAGE_NOT_COPIED, &errors.collect::<Vec<_>>());
     }
 }

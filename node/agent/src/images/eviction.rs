@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dunlin_core::contract::Rejection;
-use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
-use dunlin_core::images::spares::{Spares, keeps_unused};
+use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, in_use, order_evictions};
+use dunlin_core::images::release::{Worth, Worths};
+use dunlin_core::images::spares::Spares;
 use dunlin_core::images::stored::StoredImage;
 use dunlin_drivers::Drivers;
 use dunlin_host::clock;
@@ -18,10 +19,13 @@ use super::store::{ImageStore, lock};
 
 /// How often the free space is checked. Data fills a disk too, not only images.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
-/// How often the engine releases images while its disk has room. A guess.
+/// How often the engine releases images while its disk has room and no revision changes. A guess.
 const RELEASE_EVERY: Duration = Duration::from_secs(3_600);
 /// The shortest pause between two requests to the engine for room. An upload asks for room many times a second.
 const RELIEVE_EVERY: Duration = Duration::from_secs(5);
+/// How often in [`RELIEVE_FULL_WITHIN`] an image that fills the disk evicts others. It may never fit. Guesses.
+const RELIEVE_FULL_TIMES: usize = 3;
+const RELIEVE_FULL_WITHIN: Duration = Duration::from_secs(3_600);
 
 /// The store's way to make the engine delete images.
 #[derive(Debug, Default)]
@@ -30,6 +34,14 @@ pub(super) struct EngineRelief {
     drivers: OnceLock<Weak<Drivers>>,
     /// When the engine last did so. The lock is held while it does.
     last: Mutex<Option<Instant>>,
+    /// The images that have recently filled the engine's disk, and when.
+    too_large: std::sync::Mutex<Vec<(String, Instant)>>,
+}
+
+impl EngineRelief {
+    fn drivers(&self) -> Option<Arc<Drivers>> {
+        self.drivers.get()?.upgrade()
+    }
 }
 
 /// The uploads that a revision has named since they were pushed, each with the time of that push.
@@ -113,32 +125,61 @@ impl ImageStore {
 
     /// Has the engine delete images, if its disk is short of room for `bytes` more.
     async fn relieve_engine(&self, bytes: u64) {
-        let Some(drivers) = self.relief.drivers.get().and_then(Weak::upgrade) else { return };
+        let Some(drivers) = self.relief.drivers() else { return };
         let mut last = self.relief.last.lock().await;
         if last.is_some_and(|last| last.elapsed() < RELIEVE_EVERY) {
             return;
         }
-        let pressure = drivers.measure_engine_pressure(bytes).await;
-        if pressure > Pressure::None {
-            self.release_images(&drivers, pressure).await;
-            drivers.prune_old_builds(pressure).await;
+        if drivers.measure_engine_pressure(bytes).await > Pressure::None {
+            drivers.release_images(self.judge_images(), bytes).await;
             *last = Some(Instant::now());
         }
     }
 
-    /// Has the engine release the images that it does not keep under this pressure.
-    async fn release_images(&self, drivers: &Drivers, pressure: Pressure) {
-        let kept = async {
-            let mut needs = self.handle.image_needs().await.ok()?;
-            needs.retain(|image, need| pressure.spares_in_engine(image, *need));
-            let Spares { unused, .. } = self.handle.read(|node| Spares::new(node.view())).await.ok()?;
-            let fetched = lock(&self.fetched_spares);
-            needs.retain(|image, need| {
-                !unused.contains(image) || keeps_unused(*need, pressure, fetched.contains(image))
-            });
-            Some(needs.into_keys().collect())
+    /// Makes room for a pull, and returns the free bytes of the engine's disk.
+    pub(super) async fn prepare_engine(&self) -> u64 {
+        self.relieve_engine(0).await;
+        let Some(drivers) = self.relief.drivers() else { return 0 };
+        drivers.measure_engine_space().await.map_or(0, |space| space.free)
+    }
+
+    /// Evicts as if the `free` bytes were taken, because they were not enough for an image. True if there is more room.
+    pub(super) async fn relieve_full_engine(&self, image: &str, free: u64) -> bool {
+        let Some(drivers) = self.relief.drivers() else { return false };
+        let is_spare = self.judge_images().await.is_none_or(|worths| worths.get(image) == Some(&Worth::Spare));
+        let is_repeated = {
+            let mut too_large = lock(&self.relief.too_large);
+            too_large.retain(|(_, since)| since.elapsed() < RELIEVE_FULL_WITHIN);
+            too_large.iter().filter(|(other, _)| other == image).count() >= RELIEVE_FULL_TIMES
         };
-        drivers.release_images(kept).await;
+        if is_spare || is_repeated {
+            return false;
+        }
+
+        let _turn = self.relief.last.lock().await;
+        let has_deleted = drivers.release_images(self.judge_images(), free).await.is_some_and(|deleted| deleted > 0);
+        // An eviction during the pull may have come too late for it.
+        let has_more_room = has_deleted || drivers.measure_engine_space().await.is_some_and(|now| now.free > free);
+        if has_more_room {
+            lock(&self.relief.too_large).push((image.to_owned(), Instant::now()));
+        }
+        has_more_room
+    }
+
+    /// The worth to this node of each image that a revision names. None if the agent is stopping, or if the node may
+    /// lack revisions, whose images would then look unused.
+    async fn judge_images(&self) -> Option<Worths> {
+        let read = self.handle.read(|node| {
+            let view = node.current_view().filter(|view| view.left_out().next().is_none())?;
+            Some((in_use(view), Spares::new(view)))
+        });
+        let (needs, Spares { unused, .. }) = read.await.ok()??;
+        let fetched = lock(&self.fetched_spares);
+        let judge = |(image, need): (String, Need)| {
+            let worth = Worth::of(&image, need, unused.contains(&image), fetched.contains(&image));
+            (image, worth)
+        };
+        Some(needs.into_iter().map(judge).collect())
     }
 
     /// True if this node would soon evict an image again, so that it should not take a copy of it.
@@ -161,7 +202,8 @@ impl ImageStore {
 /// Deletes images from the store and from the engine, and stale links from the engine's folder, until the agent stops.
 pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
     store.relief.drivers.get_or_init(|| Arc::downgrade(&drivers));
-    let mut next_release = Instant::now() + RELEASE_EVERY;
+    let mut next_release = Instant::now();
+    let mut released_for = None;
     loop {
         sleep(CHECK_EVERY).await;
         drivers.sweep_mirror().await;
@@ -170,8 +212,12 @@ pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
             store.make_room(0).await;
         }
         store.relieve_engine(0).await;
-        if Instant::now() >= next_release {
-            store.release_images(&drivers, Pressure::None).await;
+
+        // Listing its images costs the engine much, so it is asked only if the answer may have changed.
+        let worths = store.judge_images().await;
+        let is_due = worths != released_for || Instant::now() >= next_release;
+        if is_due && drivers.release_images(store.judge_images(), 0).await.is_some() {
+            released_for = worths;
             next_release = Instant::now() + RELEASE_EVERY;
         }
     }

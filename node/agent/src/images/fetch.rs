@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::{ImageRejection, NodeEvent, Rejection};
 use dunlin_core::images::uploads::PushTimes;
+use dunlin_drivers::Transfer;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
 use dunlin_peer::Stream;
@@ -55,6 +56,9 @@ pub(crate) struct Progress {
     pub(crate) total_bytes: u64,
     /// The peer that pulls the image from its registry, until that peer has it.
     pub(crate) puller: Option<NodeId>,
+    /// The last answer of that peer.
+    #[serde(skip)]
+    pub(super) at_puller: Transfer,
 }
 
 /// Values that exist for as long as a task holds them.
@@ -114,6 +118,14 @@ impl Default for Transfers {
 }
 
 impl Transfers {
+    pub(super) fn read(&self, image: &Digest) -> Option<Transfer> {
+        let Progress { done_bytes, total_bytes, puller, at_puller } = *lock(&*self.images.get(image)?);
+        Some(match puller {
+            Some(_) => Transfer { puller, ..at_puller },
+            None => Transfer { done_bytes, total_bytes, ..Transfer::default() },
+        })
+    }
+
     pub(super) fn progress(&self) -> BTreeMap<Digest, Progress> {
         let images = lock(&self.images.0);
         images.iter().filter_map(|(digest, progress)| Some((digest.clone(), *lock(&*progress.upgrade()?)))).collect()
@@ -183,7 +195,7 @@ impl ImageStore {
         self.make_room(missing_bytes).await;
         self.on_disk(move |disk| disk.check_space(missing_bytes)).await?;
         fetch.done_bytes = total_bytes - missing_bytes;
-        *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes, puller: None };
+        *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes, ..Progress::default() };
         for (digest, size) in missing {
             fetch.get_blob(&digest, size).await?;
             fetch.done_bytes += size;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dunlin_core::contract::Rejection;
 use dunlin_core::images::uploads::PushTimes;
-use dunlin_drivers::{Archive, ImageSource, RegistryEndpoint};
+use dunlin_drivers::{Archive, ImageSource, RegistryEndpoint, Transfer};
 use dunlin_images::{Digest, Entry, Store, archive};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
@@ -18,6 +18,10 @@ impl ImageSource for ImageStore {
 
     fn mark_in_transfer(&self, digest: &str) -> Box<dyn Send> {
         Box::new(Digest::parse(digest).map(|digest| self.track(&digest)))
+    }
+
+    fn read_transfer(&self, digest: &str) -> Option<Transfer> {
+        self.transfers.read(&Digest::parse(digest)?)
     }
 
     fn fetch_stored<'a>(&'a self, name: &'a str, digest: &'a str) -> BoxFuture<'a, Result<Entry, Rejection>> {
@@ -36,6 +40,14 @@ impl ImageSource for ImageStore {
         let written =
             self.on_disk(move |disk| archive::write(disk, &image, &dunlin_host::platform().arch, &local_name));
         Box::pin(async move { Ok(read_pieces(written.await?).boxed()) })
+    }
+
+    fn prepare_engine(&self) -> BoxFuture<'_, u64> {
+        self.prepare_engine().boxed()
+    }
+
+    fn relieve_full_engine<'a>(&'a self, image: &'a str, free: u64) -> BoxFuture<'a, bool> {
+        self.relieve_full_engine(image, free).boxed()
     }
 
     fn is_cache_on(&self) -> bool {

@@ -2,23 +2,25 @@
 //! peer.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use dunlin_firewall::Finding;
 use dunlin_gossip::id::NodeId;
-use dunlin_network::{HostPlan, NetworkMap, gateway, overlapping_route};
+use dunlin_network::{HostPlan, IngressPlan, NetworkMap, gateway, overlapping_route};
 use dunlin_tunnel::{ChosenRoute, HostRoute, PeerStatus};
 use ipnet::{IpNet, Ipv4Net};
 
 use super::footprint::Footprint;
 use super::footprint::MTU;
 use super::{Network, Obstacle, ping};
+use crate::dns::host_resolver::read_upstreams;
 
 /// One checkup pings at most this many peers, since each ping may cost a handshake.
 const MAX_PINGED: usize = 32;
 /// The size of a packet that fits every path.
 const SMALL_PACKET: u16 = 64;
+const NAME_SERVER: &str = "name server";
 
 /// A snapshot of the main loop's network state. [`Self::observe`] collects the remaining facts outside the loop.
 #[derive(Debug)]
@@ -37,10 +39,23 @@ pub(crate) struct Observations {
     /// The routes of other programs that overlap a pool, each with that pool.
     pub(crate) overlaps: std::io::Result<Vec<(HostRoute, Ipv4Net)>>,
     pub(crate) has_subnet: bool,
+    /// The host's name servers and gateways whose addresses lie in a pool.
+    pub(crate) needed_machines: std::io::Result<Vec<NeededMachine>>,
     /// A route that takes packets of the service network elsewhere.
     pub(crate) diversion: std::io::Result<Option<Diversion>>,
     /// The paths to some or all of the live peers.
     pub(crate) paths: std::io::Result<Vec<PeerPath>>,
+}
+
+/// A name server or a gateway of the host whose address lies in a pool.
+#[derive(Debug)]
+pub(crate) struct NeededMachine {
+    /// `name server` or `gateway`.
+    pub(crate) role: &'static str,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) pool: Ipv4Net,
+    /// The subnet in use, or the service pool, that takes the host's packets for that machine.
+    pub(crate) hidden_by: Option<Ipv4Net>,
 }
 
 /// An address of the pools for which the kernel chooses none of dunlin's devices.
@@ -97,15 +112,27 @@ impl Checkup {
     /// Collects the observations without changing anything. It runs external programs, and waits up to three seconds
     /// for pings.
     pub(crate) fn observe(&self) -> Observations {
-        let plan = HostPlan::new(&self.map, self.me);
+        let ingress = IngressPlan::new(&self.map, self.me, &BTreeSet::new());
+        let plan = HostPlan { ingress, ..HostPlan::new(&self.map, self.me) };
         Observations {
             findings: dunlin_firewall::diagnose(&self.footprint.firewall(), &plan),
             overlaps: self.find_overlaps(),
             has_subnet: plan.address.is_some(),
+            needed_machines: self.find_needed_machines(&plan),
             diversion: self.find_diversion(&plan),
             // A host without a subnet has no route into the tunnel.
             paths: if plan.address.is_some() { self.ping_peers(&plan) } else { Ok(Vec::new()) },
         }
+    }
+
+    /// A name server of the host that the service network hides. It blocks, but is cheap while none lies in a pool.
+    pub(crate) fn find_hidden_name_server(&self) -> std::io::Result<Option<NeededMachine>> {
+        let range = IpNet::V4(self.map.pools.range());
+        if !read_upstreams().iter().any(|upstream| range.contains(&upstream.address.ip())) {
+            return Ok(None);
+        }
+        let machines = self.find_needed_machines(&HostPlan::new(&self.map, self.me))?;
+        Ok(machines.into_iter().find(|machine| machine.role == NAME_SERVER && machine.hidden_by.is_some()))
     }
 
     fn find_overlaps(&self) -> std::io::Result<Vec<(HostRoute, Ipv4Net)>> {
@@ -118,6 +145,25 @@ impl Checkup {
             Some((route, pool))
         });
         Ok(overlaps.collect())
+    }
+
+    fn find_needed_machines(&self, plan: &HostPlan) -> std::io::Result<Vec<NeededMachine>> {
+        let name_servers = read_upstreams().into_iter().map(|upstream| (NAME_SERVER, upstream.address.ip()));
+        let gateways = dunlin_tunnel::list_gateways()?.into_iter().map(|address| ("gateway", address));
+        let in_use = [plan.list_routes(), plan.subnets.clone()].concat();
+        let mut machines = Vec::new();
+        for (role, address) in name_servers.chain(gateways).collect::<BTreeSet<_>>() {
+            let IpAddr::V4(address) = address else { continue };
+            let mut pools = [plan.pools.containers, plan.pools.services].into_iter();
+            let Some(pool) = pools.find(|pool| pool.contains(&address)) else { continue };
+
+            // The host's own address in the pool is on `lo`.
+            let route = dunlin_tunnel::look_up_route(address.into())?;
+            let is_hidden = route.is_some_and(|route| route.device == "lo" || self.footprint.tag.owns(&route.device));
+            let hidden_by = in_use.iter().copied().find(|subnet| is_hidden && subnet.contains(&address));
+            machines.push(NeededMachine { role, address, pool, hidden_by });
+        }
+        Ok(machines)
     }
 
     /// Asks the kernel for its route to each peer's subnets, to the services, and to this host's own containers.

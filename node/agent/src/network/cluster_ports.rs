@@ -1,16 +1,17 @@
 //! This host's cluster ports: reads what the plan needs to know about the host, and keeps both proxies in step.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Instant;
 
-use dunlin_drivers::{NameTag, PublishOn, Publisher, listen_address};
+use dunlin_drivers::{Faults, NameTag, PublishOn, Publisher, listen_address};
 use dunlin_firewall::{LocalFacts, marks};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{FailingRoutes, NodeIngress, Port, TakenPort};
+use dunlin_gossip::model::{FailingRoutes, FaultKind, NodeIngress, Port, TakenPort};
+use dunlin_host::changes::NetworkChanges;
 use dunlin_http_proxy::Supervisor;
 use dunlin_ingress::proxy::{self, Proxy, Route};
-use dunlin_network::http::{HTTP, plan_table};
+use dunlin_network::http::{HTTP, list_targets, plan_table};
 use dunlin_network::{IngressPlan, NetworkMap, OpenPort};
 
 use super::footprint;
@@ -31,6 +32,9 @@ pub(super) struct ClusterPorts {
     advertised: Vec<IpAddr>,
     bind: IpAddr,
     interfaces: Interfaces,
+    changes: NetworkChanges,
+    /// The floating addresses that were left out of `interfaces`.
+    floating: BTreeSet<IpAddr>,
     opens_loopback: bool,
     listeners: Listeners,
     proxy: Proxy,
@@ -39,11 +43,12 @@ pub(super) struct ClusterPorts {
     /// The proxy's port for each route, by name. A route keeps its port while another fails.
     proxy_ports: BTreeMap<String, u16>,
     http: Supervisor,
+    faults: Faults,
 }
 
 impl ClusterPorts {
     /// Reads the interfaces of the node at address `own`. This changes nothing on the host.
-    pub(super) fn new(settings: &Settings, me: NodeId, own: IpAddr, tag: NameTag) -> Self {
+    pub(super) fn new(settings: &Settings, me: NodeId, own: IpAddr, tag: NameTag, faults: Faults) -> Self {
         let command = vec![settings.keeper.clone().into(), "proxy".into()];
         let http_command = vec![settings.keeper.clone().into(), "http-proxy".into()];
         let mut ports = Self {
@@ -53,19 +58,26 @@ impl ClusterPorts {
             advertised: [own].into_iter().chain(settings.second_address).collect(),
             bind: settings.bind.ip(),
             interfaces: Interfaces::default(),
+            changes: NetworkChanges::subscribe(),
+            floating: BTreeSet::new(),
             opens_loopback: false,
             listeners: Listeners::default(),
             proxy: Proxy::new(footprint::proxy_folder(&settings.data_dir), command, marks::CLUSTER_PORT),
             proxied: None,
             proxy_ports: BTreeMap::new(),
             http: Supervisor::new(footprint::http_folder(&settings.data_dir), http_command, Some(marks::CLUSTER_PORT)),
+            faults,
         };
-        ports.read_interfaces(&BTreeSet::new());
+        ports.read_interfaces(BTreeSet::new());
         ports
     }
 
-    fn read_interfaces(&mut self, floating: &BTreeSet<IpAddr>) {
-        let host = &dunlin_host::addresses() - floating;
+    fn read_interfaces(&mut self, floating: BTreeSet<IpAddr>) {
+        if !self.changes.needs_read() && floating == self.floating {
+            return;
+        }
+        let host = &dunlin_host::addresses() - &floating;
+        self.floating = floating;
         let own = self.advertised.iter().map(|address| listen_address(*address, self.bind)).collect();
         let publisher = Publisher { setting: self.publish_on, own, host: &host };
         self.interfaces = Interfaces::read(self.tag, &publisher);
@@ -84,7 +96,7 @@ impl ClusterPorts {
             (ports.listeners.foreign(), dns, ports.interfaces.engine_bridges.clone())
         };
         let before = relevant(self);
-        self.read_interfaces(&map.ingress.floating.keys().copied().collect());
+        self.read_interfaces(map.ingress.floating.keys().copied().collect());
         self.scan_listeners(map);
         before != relevant(self)
     }
@@ -122,11 +134,30 @@ impl ClusterPorts {
         self.http.list_failing_routes()
     }
 
+    /// Reports the ready replicas to which the HTTP proxy cannot connect.
+    pub(super) fn check_replicas(&self, map: &NetworkMap) {
+        let Ok(doubts) = self.http.check_replicas() else { return };
+        let targets = if doubts.is_empty() { BTreeMap::new() } else { list_targets(map, self.me) };
+        let name =
+            |(address, error): (SocketAddr, _)| Some((format!("{}:{}", targets.get(&address)?, address.port()), error));
+        let doubts: BTreeMap<String, Option<String>> = doubts.into_iter().filter_map(name).collect();
+
+        // The fault of a replica that a new proxy has not tried yet stays as it is.
+        self.faults.retain(FaultKind::REPLICA_UNREACHABLE, |subject| doubts.contains_key(subject));
+        for (subject, error) in &doubts {
+            if let Some(error) = error {
+                self.faults.raise(FaultKind::REPLICA_UNREACHABLE, subject, error);
+            }
+        }
+    }
+
     /// Lets the HTTP proxies end to which the rules no longer lead.
     pub(super) fn retire_http_proxies(&self) {
-        if let Err(error) = self.http.retire_others() {
+        let error = self.http.retire_others().err();
+        if let Some(error) = &error {
             tracing::warn!(%error, "cannot end an earlier HTTP proxy");
         }
+        self.faults.record(FaultKind::CLEANUP_FAILED, "an earlier HTTP proxy", error);
     }
 
     /// Gives the proxy the ports of a plan that have clients at `localhost` or over IPv6.

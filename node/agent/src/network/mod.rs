@@ -7,7 +7,7 @@
 
 mod checkup;
 mod cluster_ports;
-mod dockerd;
+pub(crate) mod dockerd;
 mod engine_watch;
 mod floating;
 mod footprint;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-pub(crate) use checkup::{Checkup, Diversion, Observations, PathState, PeerPath};
+pub(crate) use checkup::{Checkup, Diversion, NeededMachine, Observations, PathState, PeerPath};
 use dunlin_core::Node;
 use dunlin_core::contract::PathReport;
 use dunlin_drivers::{AppliedMap, Drivers};

@@ -144,7 +144,7 @@ impl Network {
             tunnel.kind()
         );
         drivers.join_network(NetworkLink { tag: footprint.tag, mtu: MTU, node: me, applied: applied.clone() });
-        let ports = ClusterPorts::new(settings, me, own, footprint.tag);
+        let ports = ClusterPorts::new(settings, me, own, footprint.tag, drivers.faults().clone());
         let worker = Worker::new(me, footprint, tunnel, firewall, ports, load_pool(data), reports.clone());
         let (wanted, maps) = watch::channel(None);
         let active = Active {

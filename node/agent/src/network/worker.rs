@@ -9,6 +9,7 @@ use dunlin_core::contract::{NodeEvent, RouteReport};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FailingRoutes, NodeIngress, TakenPort};
+use dunlin_host::changes::NetworkChanges;
 use dunlin_network::{HostPlan, NetworkMap};
 use dunlin_tunnel::{Kind, PeerStatus, PublicKey, Tunnel};
 use ipnet::{IpNet, Ipv4Net};
@@ -119,8 +120,9 @@ pub(super) struct Worker {
     pending: Option<Pending>,
     /// Why the tunnel's last repair failed. That is the cause of any failure to apply a plan to it.
     tunnel_error: Option<String>,
-    /// The routes that were last reported to the main loop.
+    /// The routes that were last reported to the main loop. `None` while a report is due.
     routes: Option<Vec<Ipv4Net>>,
+    route_changes: NetworkChanges,
     ticks: u32,
     /// True if the last survey found a failure.
     was_failing: bool,
@@ -165,6 +167,7 @@ impl Worker {
             pending,
             tunnel_error: None,
             routes,
+            route_changes: NetworkChanges::subscribe(),
             ticks: 0,
             was_failing: false,
             status,
@@ -266,9 +269,8 @@ impl Worker {
 
     fn configure_tunnel(&mut self, plan: &HostPlan, wanted: &Wanted) -> Result<(), dunlin_tunnel::Error> {
         let addresses: Vec<IpAddr> = plan.address.into_iter().map(IpAddr::from).collect();
-        // Route the pools only if the host has a subnet. It may lack one because its own routes overlap the pools.
         let pools = [plan.pools.containers, plan.pools.services].map(IpNet::from);
-        let routes = if addresses.is_empty() { &[][..] } else { &pools };
+        let routes: Vec<IpNet> = plan.list_routes().into_iter().map(IpNet::from).collect();
         let peer = |peer: &dunlin_network::Peer| dunlin_tunnel::Peer {
             public_key: PublicKey(peer.public_key),
             endpoints: peer.endpoints.clone(),
@@ -278,7 +280,7 @@ impl Worker {
         };
         self.tunnel.set_broken_path(wanted.has_broken_path);
         self.tunnel.set_peers(&plan.peers.iter().map(peer).collect::<Vec<_>>())?;
-        self.tunnel.set_routes(&addresses, routes)
+        self.tunnel.set_routes(&addresses, &routes, &pools)
     }
 
     fn tick(&mut self) {
@@ -320,7 +322,12 @@ impl Worker {
     }
 
     fn survey(&mut self) {
-        self.report_routes();
+        if let Some(wanted) = &self.wanted {
+            self.ports.check_replicas(&wanted.map);
+        }
+        if self.route_changes.needs_read() || self.routes.is_none() {
+            self.report_routes();
+        }
         // Ignore an error here. If the tunnel does not answer, the next tick reports that.
         let peers = self.tunnel.status().unwrap_or_default();
         let failure = self.status.borrow().failure();
@@ -382,10 +389,9 @@ impl Worker {
             .collect();
         routes.sort_unstable();
         routes.dedup();
-        if self.routes.as_ref() != Some(&routes)
-            && self.report(Report::Routes(RouteReport { routes: routes.clone(), wished_pool: self.wished_pool }))
-        {
-            self.routes = Some(routes);
+        if self.routes.as_ref() != Some(&routes) {
+            let report = RouteReport { routes: routes.clone(), wished_pool: self.wished_pool };
+            self.routes = self.report(Report::Routes(report)).then_some(routes);
         }
     }
 

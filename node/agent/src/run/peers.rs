@@ -14,6 +14,7 @@ use super::{Agent, samples};
 use crate::data::copies::{host_paths, peers as copies, rollbacks};
 use crate::data::{backup, survey};
 use crate::http::requests;
+use crate::identity::separate;
 use crate::{docker, engines, images, relay, upgrade};
 
 /// A closure runs within a turn of the loop, and its future on a task of its own.
@@ -43,6 +44,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         });
         async { incoming.accept().await.map(drop) }
     });
+    router.answer(&separate::JOIN_TOKEN, |agent, ()| agent.create_token_for_copy());
     router.answer(&relay::ROUND_TRIPS, |agent, ()| ready(relay::encode_own_trips(&agent.net)));
     router.answer(&samples::USAGE, |agent, ()| ready(agent.samples.rows(clock::wall())));
     router.answer(&crate::usage::HISTORY, |agent, question| ready(agent.usage.answer(agent.me, &question)));
@@ -95,6 +97,10 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     router.answer(&copies::FETCH_IMAGES, |agent, images| {
         let drivers = Arc::clone(&agent.drivers);
         async move { drivers.fetch_images(&images).await }
+    });
+    router.answer(&copies::INSPECT_IMAGES, |agent, images| {
+        let drivers = Arc::clone(&agent.drivers);
+        async move { drivers.inspect_images(&images).await }
     });
     router.answer(&copies::HASTEN_CUT, |agent, group| {
         agent.hasten_cut(group);
@@ -221,6 +227,7 @@ mod tests {
             r#"[{"path":"","kind":{"File":"61"},"uid":0,"gid":0,"mode":420}]"#,
         );
         golden.check_query(&survey::DATABASES, r#"{"databases":["/a","/b"]}"#, r#"["/b"]"#);
+        golden.check_query(&copies::INSPECT_IMAGES, r#"{"inspect-images":["a","b"]}"#, r#"{"a":"arm64"}"#);
         golden.check_query(&copies::MISSING_PATHS, r#"{"missing-paths":["/a","/b"]}"#, r#"["/b"]"#);
         golden.check_query(&copies::BARE_MOUNT_POINT, r#"{"bare-mount-point":{"/a/b":"/a"}}"#, r#""/a""#);
         let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;
@@ -239,6 +246,7 @@ mod tests {
         golden.check(&backup::folder::FOLDER, r#""backup-folder""#);
 
         // After 0.4.0.
+        golden.check_query(&separate::JOIN_TOKEN, r#""token-for-copy""#, r#""dunlin1.a""#);
         let point = r#"{"node":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1],"group":7,"id":"0f","target":null}"#;
         let restore = format!(r#"{{"point":{point},"roots":["a"]}}"#);
         let check = format!(r#"{{"check-restores":["shop",[{restore}]]}}"#);

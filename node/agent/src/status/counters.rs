@@ -90,6 +90,7 @@ impl Counters {
             | NetEvent::Join(_)
             | NetEvent::Expelled { .. }
             | NetEvent::DuplicateNode { .. }
+            | NetEvent::TurnedAway { .. }
             | NetEvent::Located { .. }
             | NetEvent::Beacon { .. }
             | NetEvent::Stale { .. }

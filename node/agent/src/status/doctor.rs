@@ -92,6 +92,7 @@ impl Agent {
             disk(&snapshot, self.node.gossip().disk_stall()),
             certificate(snapshot.trust.certificate_until_ms, self.certs.lifetime),
         ];
+        checks.extend(self.node.gossip().overload(clock::now()).map(|lag| load(lag.as_secs())));
         let lives = |row: &&NodeRow| matches!(row.state.as_deref(), Some("alive" | "suspect"));
         let named = names(nodes.iter().filter(lives).map(|row| row.name.as_str()));
         checks.extend([
@@ -176,6 +177,12 @@ fn disk(snapshot: &StatusSnapshot, stall: Option<DiskStall>) -> CheckRow {
         (false, _) => (Verdict::Ok, ""),
     };
     check(DISK, verdict, seen, remedy)
+}
+
+/// Reports an overloaded host. Its late packets also look like wrong clocks and silent peers.
+fn load(behind_s: u64) -> CheckRow {
+    let seen = format!("this host is overloaded: it was recently {behind_s} s behind, so failovers take longer");
+    check("load", Verdict::Warn, seen, "check its CPU and disk first; warnings about clocks and peers may be an effect")
 }
 
 /// How many milliseconds ago peers declared this node dead, if that was recent.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dunlin_api::EventRow;
-use dunlin_core::contract::Event;
-use dunlin_gossip::contract::NoticeLevel;
+use dunlin_core::contract::{AllocationEvent, DesiredEvent, Event, EventReason};
+use dunlin_gossip::contract::{MemberReason, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use tokio::sync::broadcast;
 
@@ -17,6 +17,7 @@ const LAG: usize = 256;
 /// Recent events, stored as the JSON lines that the API serves.
 #[derive(Debug)]
 pub(crate) struct EventLog {
+    me: NodeId,
     kept: VecDeque<Arc<str>>,
     /// The number of events since the start, dropped ones included.
     count: u64,
@@ -26,8 +27,8 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    pub(crate) fn new() -> Self {
-        Self { kept: VecDeque::new(), count: 0, followers: broadcast::channel(LAG).0, names: BTreeMap::new() }
+    pub(crate) fn new(me: NodeId) -> Self {
+        Self { me, kept: VecDeque::new(), count: 0, followers: broadcast::channel(LAG).0, names: BTreeMap::new() }
     }
 
     /// Returns the name to use for a node in an event. By the time of a removal event the node's records are gone, so
@@ -50,6 +51,7 @@ impl EventLog {
         let node = row.node.as_deref().unwrap_or_default();
         let text = row.text.as_str();
         match event.reason.level() {
+            _ if is_hearsay(event, self.me) => tracing::debug!(target: "dunlin::event", kind, node, about, "{text}"),
             NoticeLevel::Info => tracing::info!(target: "dunlin::event", kind, node, about, "{text}"),
             NoticeLevel::Warn => tracing::warn!(target: "dunlin::event", kind, node, about, "{text}"),
             NoticeLevel::Error => tracing::error!(target: "dunlin::event", kind, node, about, "{text}"),
@@ -80,15 +82,47 @@ impl EventLog {
     }
 }
 
+/// True if the event only repeats what this node has heard about another one. Every node has such events about every
+/// other node, so a log with them would grow with the cluster.
+fn is_hearsay(event: &Event, me: NodeId) -> bool {
+    if let Some(member) = event.member()
+        && matches!(member.reason, MemberReason::Silence | MemberReason::Refusal)
+    {
+        return false;
+    }
+    // Only the node that took the request and the node that runs the command have this event.
+    let is_exec = matches!(event.reason, EventReason::Allocation(AllocationEvent::Exec { .. }));
+    // A drain or a cordon is an operator's command, so their number does not grow with the cluster.
+    let is_order = matches!(event.reason, EventReason::Desired(DesiredEvent::OrdersChanged { .. }));
+    !is_exec && !is_order && event.node.is_some_and(|node| node != me)
+}
+
 #[cfg(test)]
 mod tests {
-    use dunlin_core::contract::NodeEvent;
+    use dunlin_core::contract::{MemberEvent, NodeEvent};
+    use dunlin_gossip::contract::MemberState;
 
     use super::*;
 
+    const ME: NodeId = NodeId([1; 16]);
+    const OTHER: NodeId = NodeId([2; 16]);
+
+    #[test]
+    fn step_of_a_replica_is_hearsay_only_on_other_nodes() {
+        assert!(is_hearsay(&Event::about_node(OTHER, AllocationEvent::Gone), ME));
+        assert!(!is_hearsay(&Event::about_node(ME, AllocationEvent::Gone), ME));
+    }
+
+    #[test]
+    fn lost_member_is_hearsay_unless_this_node_found_it() {
+        let down = |reason| Event::about_node(OTHER, MemberEvent { state: MemberState::Down, reason });
+        assert!(is_hearsay(&down(MemberReason::Gossip), ME));
+        assert!(!is_hearsay(&down(MemberReason::Silence), ME));
+    }
+
     #[test]
     fn removed_node_keeps_its_name_in_its_last_event() {
-        let mut log = EventLog::new();
+        let mut log = EventLog::new(ME);
         let node = NodeId([7; 16]);
         assert_eq!(log.name(node, None), node.to_string());
         assert_eq!(log.name(node, Some("n5".to_owned())), "n5");
@@ -97,7 +131,7 @@ mod tests {
 
     #[test]
     fn only_the_latest_events_are_kept() {
-        let mut log = EventLog::new();
+        let mut log = EventLog::new(ME);
         let (_, mut follower) = log.follow();
         for n in 0..KEPT + 5 {
             let event = Event::about_node(NodeId([7; 16]), NodeEvent::EntrySkipped { entry: format!("number {n}") });

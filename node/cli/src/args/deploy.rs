@@ -61,6 +61,9 @@ pub(crate) struct Deploy {
     /// Each replica must also have run for 5 s, or for `DUNLIN_MIN_UPTIME`. Each restart is
     /// reported, and a failure prints the last output of the replicas.
     ///
+    /// Without --timeout, gives up after 60 s without progress. A pull is progress while bytes arrive, and so is a
+    /// health check until it has its first result.
+    ///
     /// Then waits for the `monitor` period of `update_config`, which --timeout does not include. It does so even if the
     /// files change nothing, because an earlier rollout may still fail.
     ///

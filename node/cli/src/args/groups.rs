@@ -8,7 +8,7 @@ use super::Cli;
 
 /// Each heading with its commands, in the order of the help.
 const GROUPS: [(&str, &[&str]); 8] = [
-    ("Deploy", &["deploy", "plan", "up", "down", "compose", "rollout", "rollback", "export", "rm"]),
+    ("Deploy", &["deploy", "plan", "move-in", "up", "down", "compose", "rollout", "rollback", "export", "rm"]),
     ("Operate", &["start", "stop", "restart", "scale", "run", "exec", "cp"]),
     (
         "Observe",

@@ -1,5 +1,6 @@
 //! The options of `dunlin node`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -108,6 +109,32 @@ pub(crate) enum Node {
         #[arg(long)]
         json: bool,
     },
+    /// Make this copy of a node, such as a cloned virtual machine, a new node of the cluster
+    ///
+    /// Run this on a host that was turned away as a duplicate node. It joins with new keys, and with a token from its
+    /// original. Then it removes its copy of the original's keys, state, containers, logs and stored images.
+    ///
+    /// Volumes and mounted folders stay, with the data of the time of the copy. A global service starts on that data,
+    /// and so does one whose volume gets its home here. To prevent that, stop the agent first, and start it after
+    /// `docker volume rm`.
+    ///
+    /// The original's name and addresses are commented out in the configuration file. If the command is interrupted,
+    /// run it again.
+    #[command(after_help = "Examples:\n  sudo dunlin node separate\n  sudo dunlin node separate --name bergen")]
+    Separate(NodeSeparate),
+    /// Let this host be its node again, after it was turned away as a duplicate
+    ///
+    /// Run this on the host that has the right data, after you have stopped the other agent. The node's services
+    /// continue with the data on this host. If a standby has newer data, they wait until you run `dunlin volume home`
+    /// or `dunlin volume promote`.
+    ///
+    /// Delete the other copy; it is turned away if it starts more than a minute later.
+    #[command(after_help = "Example:\n  sudo dunlin node resume")]
+    Resume {
+        /// Read the agent's options from this file [default: that of an installed agent]
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
     /// Stop the process workloads on this host before a shutdown
     ///
     /// Stop the agent first, or the command exits with 1. Each process is stopped with its `stop_signal` and
@@ -121,6 +148,26 @@ pub(crate) enum Node {
     /// up again, unless it runs with `--network off`.
     #[command(after_help = "Example:\n  systemctl stop dunlin && dunlin node remove-network")]
     RemoveNetwork,
+}
+
+/// `dunlin node separate`
+#[derive(Debug, Args)]
+pub(crate) struct NodeSeparate {
+    /// Set the new node's name [default: the host name, with a suffix if the original has that name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Join through this node, besides those that the copy knows (repeatable)
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(crate) join: Vec<String>,
+    /// Join with this token, if the original does not answer
+    #[arg(long, value_name = "TOKEN")]
+    pub(crate) token: Option<String>,
+    /// Read the join token from a file
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Read and change the agent's options in this file [default: that of an installed agent]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
 }
 
 /// `dunlin node label` and `taint`

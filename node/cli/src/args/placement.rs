@@ -1,8 +1,9 @@
 //! The options of `dunlin plan`, `whatif` and `explain`.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 
 use super::{Listing, StackSource};
+use crate::times::parse_seconds;
 
 /// `dunlin plan`
 #[derive(Debug, Args)]
@@ -16,6 +17,7 @@ pub(crate) struct Plan {
 /// `dunlin whatif`
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true, args = ["lose", "lose_any", "drain", "add", "label"])]
+#[command(group(ArgGroup::new("loss").args(["lose", "lose_any"]).multiple(true)))]
 pub(crate) struct Whatif {
     /// Assume that these nodes fail, selected by name or label (repeatable)
     #[arg(long, value_name = "node=A,B|LABEL=VALUE")]
@@ -34,6 +36,15 @@ pub(crate) struct Whatif {
     /// An empty value removes the label.
     #[arg(long, value_name = "NODE|LABEL=VALUE:KEY=[VALUE]")]
     pub(crate) label: Vec<String>,
+    /// Wait until each application would survive the loss, and say what is still missing
+    ///
+    /// Needs --lose or --lose-any. Exits with 0 once all is safe, and with 3 on timeout.
+    #[arg(long, requires = "loss")]
+    pub(crate) wait: bool,
+    /// Give up waiting after this many seconds; 0 asks only once
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", requires = "wait")]
+    #[arg(value_parser = parse_seconds(0..=86_400))]
+    pub(crate) timeout: u32,
     #[command(flatten)]
     pub(crate) listing: Listing,
 }

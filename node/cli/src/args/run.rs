@@ -8,7 +8,7 @@ use super::Durability;
 use crate::times::DurationParser;
 
 /// The help for `--timeout`, which here limits only the write. In other commands it limits all waiting.
-const TIMEOUT: &str = "Wait at most this many seconds for --ack; --max-time limits the command itself";
+const TIMEOUT: &str = "Wait at most this many seconds for --ack; --max-time limits the command itself [default: 60]";
 
 /// `dunlin run`
 #[derive(Debug, Args)]

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::identity::setup::SetupError;
+use dunlin_agent::identity::turned_away;
 use dunlin_agent::network::{NetworkMode, NetworkSettings, TUNNEL_PORT};
 use dunlin_agent::settings::{PORT, Settings, UpgradePolicy, WorkloadDns};
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
@@ -80,12 +81,20 @@ pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
 }
 
 fn serve(args: &Agent, data_dir: &Path) -> CommandResult {
-    let settings = settings(args, data_dir)?;
-    logging::start();
-    dunlin_agent::run(settings).map_err(|error| match &error {
+    let failure = |error| match &error {
         dunlin_agent::AgentError::Setup(setup) => setup_failure(setup),
         other => Failure::failed(other.to_string()),
-    })?;
+    };
+    let mut current = settings(args, data_dir)?;
+    logging::start();
+    if turned_away::is_turned_away(data_dir) {
+        if !turned_away::wait_for_decision(&current).map_err(failure)? {
+            return Ok(ExitCode::SUCCESS);
+        }
+        // `dunlin node separate` may have changed the configuration file.
+        current = settings(args, data_dir)?;
+    }
+    dunlin_agent::run(current).map_err(failure)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Instant;
 
 use dunlin_api::{
     DeployBody, DeployStack, InspectService, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms,
@@ -12,8 +11,8 @@ use dunlin_core::contract::{Ack, DeployOptions};
 use dunlin_gossip::model::{ServiceName, StackName, VolumeName};
 use serde::Serialize;
 
-use super::wait::StackWait;
-use super::{CommandResult, build, image, local_paths, locations, project, rollback, secret, volume, write};
+use super::wait::{Deadline, StackWait};
+use super::{CommandResult, build, image, local_paths, locations, port_hint, project, rollback, secret, volume, write};
 use crate::args::{BuildFlags, Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -30,7 +29,7 @@ struct Deployed<'a> {
 pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
     let reused_builds = provide_inputs(client, &stack, &mut project, args.builds)?;
-    let started = Instant::now();
+    let mut deadline = Deadline::of_flag(&args.durability);
     let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
     let mut body = build_body(stack.clone(), project, &args.source, client, Some(client))?;
     body.waves = body.waves.filter(|_| !args.activate);
@@ -42,8 +41,9 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     if !args.json {
         write::report(&written, &format!("stack {stack} accepted"), false)?;
     }
-    let waited = stack_wait.map_or(Ok(()), |stack_wait| stack_wait.wait(client, &written, started, within));
+    let waited = stack_wait.map_or(Ok(()), |stack_wait| stack_wait.wait(client, &written, &mut deadline));
     if args.wait {
+        port_hint::show_stack(client, &stack);
         rollback::print_advice(client, &stack, &written, waited.is_err());
     }
     if args.wait && waited.is_ok() {
@@ -210,7 +210,7 @@ mod tests {
             builds: BuildFlags::default(),
             wait: true,
             activate: false,
-            durability: Durability { ack: None, timeout: 60 },
+            durability: Durability::default(),
             json: false,
         };
         let failure = run(&crate::client::local(&dir), &args).expect_err("it went back");

@@ -1,6 +1,6 @@
-//! `dunlin image`, the push of local images before a deploy, and the progress of images on their way to nodes.
+//! `dunlin image`, and the push of local images before a deploy.
 
-mod engine;
+pub(super) mod engine;
 mod files;
 
 use std::collections::BTreeMap;
@@ -10,9 +10,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_api::{
-    CheckImage, FinishPush, ImageEndpoint, ImageRow, ListImages, ListTransfers, LocalImageBody, OpenImageEndpoint,
-    PreparePush, PushAdvice, PushBody, PushedImage, RemoveImage, RemoveImageBody, StoredLayer, TransferRow,
-    UploadLayer,
+    CheckImage, FinishPush, ImageEndpoint, ImageRow, ListImages, LocalImageBody, OpenImageEndpoint, PreparePush,
+    PushAdvice, PushBody, PushedImage, RemoveImage, RemoveImageBody, StoredLayer, UploadLayer,
 };
 use dunlin_compose::Project;
 use dunlin_core::images::origin::Origin;
@@ -77,7 +76,7 @@ fn scratch_folder() -> PathBuf {
     std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from)
 }
 
-fn short_digest(digest: &str) -> String {
+pub(super) fn short_digest(digest: &str) -> String {
     format!("{:.12}", digest.trim_start_matches("sha256:"))
 }
 
@@ -140,6 +139,11 @@ fn inspect(name: &str) -> Result<LocalImageBody, Failure> {
 /// Pushes an image of the local engine for a deploy, and returns the reference for a specification.
 pub(super) fn push(client: &Client, local_name: &str) -> Result<String, Failure> {
     Ok(upload(client, inspect(local_name)?, true)?.reference)
+}
+
+/// Pushes the local image with this id under a name that it need not have, and returns the reference as [`push`] does.
+pub(super) fn push_as(client: &Client, id: &str, name: &str) -> Result<String, Failure> {
+    Ok(upload(client, LocalImageBody { name: name.to_owned(), ..inspect(id)? }, true)?.reference)
 }
 
 /// Uploads the layers that the agent's store lacks, and waits until a second node has the image.
@@ -242,20 +246,4 @@ pub(super) fn classify(client: &Client, name: &str) -> Option<LocalImage> {
 /// True if the local engine has an image of this name.
 pub(super) fn is_in_engine(name: &str) -> bool {
     engine::inspect(name).is_ok()
-}
-
-/// Fetches the replicas that wait for a stored image. Empty if the request fails, as it does with an older agent.
-pub(super) fn fetch_transfers(client: &Client) -> Vec<TransferRow> {
-    client.get(ListTransfers).unwrap_or_default()
-}
-
-/// Describes the progress of an image transfer.
-pub(super) fn describe(transfer: &TransferRow) -> String {
-    let TransferRow { node, image, done_bytes, total_bytes, pulled_by, .. } = transfer;
-    cell(&match (transfer.unpacking, *total_bytes) {
-        (true, _) => format!("{node} is unpacking image {image}"),
-        (false, 0) if let Some(pulled_by) = pulled_by => format!("{node} gets image {image} through {pulled_by}"),
-        (false, 0) => format!("{node} is looking for image {image}"),
-        (false, total) => format!("{node} has {} of {} of image {image}", bytes(*done_bytes), bytes(total)),
-    })
 }

@@ -7,9 +7,10 @@ use std::io::Read as _;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use dunlin_api::log_frames::{FrameDecoder, FrameKind};
 use dunlin_api::{
     AllocationRow, FailureRow, ListAllocations, ListPastAllocations, ListRollouts, PastAllocationRow, ReadLogs,
-    RolloutRow,
+    ReadTimedLogs, RolloutRow,
 };
 
 use super::logs::note;
@@ -17,6 +18,10 @@ use crate::client::Client;
 
 /// The number of lines shown per replica.
 const LINES: usize = 5;
+/// The number of lines shown of one run. A database writes some more while it shuts down after its error.
+const RUN_LINES: usize = 20;
+/// The number of last lines of all runs among which that run is looked for.
+const SEARCHED_LINES: u64 = 500;
 /// The maximum number of services shown, with one replica each.
 const SERVICES: usize = 3;
 /// The maximum number of characters shown per line.
@@ -155,7 +160,38 @@ fn read_excerpt(client: &Client, Source { id, replica, node }: &Source) -> Optio
     let stream = client.stream(logs).ok()?;
     let mut output = Vec::new();
     stream.take(MAX_BYTES).read_to_end(&mut output).ok()?;
-    (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}", indent(&output)))
+    let hint = super::port_hint::find(client, replica, &output).map(|hint| format!("\n{hint}")).unwrap_or_default();
+    (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}{hint}", indent(&output)))
+}
+
+/// The last lines that an allocation wrote until a time, indented. None if there are none, or they take too long.
+pub(super) fn read_run(client: &Client, allocation: &str, replica: &str, until_ms: u64) -> Option<String> {
+    let request = ReadTimedLogs {
+        replica: Some(replica.to_owned()),
+        allocation: Some(allocation.to_owned()),
+        tail: Some(SEARCHED_LINES),
+        until_ns: Some(until_ms.saturating_add(1).saturating_mul(1_000_000)),
+        ..ReadTimedLogs::default()
+    };
+    let client = client.clone();
+    let (to, frames) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut bytes = Vec::new();
+        client.stream(request).ok()?.take(MAX_BYTES * 16).read_to_end(&mut bytes).ok()?;
+        to.send(bytes).ok()
+    });
+
+    let mut decoder = FrameDecoder::default();
+    decoder.push(&frames.recv_timeout(TIMEOUT).ok()?);
+    let mut output = Vec::new();
+    while let Ok(Some(frame)) = decoder.next_frame() {
+        if frame.kind == FrameKind::Output {
+            output.extend_from_slice(frame.payload);
+        }
+    }
+    let lines: Vec<&[u8]> = output.split_inclusive(|byte| *byte == b'\n').collect();
+    let last = lines.get(lines.len().saturating_sub(RUN_LINES)..)?;
+    (!last.is_empty()).then(|| indent(&last.concat()))
 }
 
 /// Formats output as indented lines of limited width, without control characters.

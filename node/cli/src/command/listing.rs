@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use dunlin_api::status::{PeerSnapshot, Trust};
 use dunlin_api::{
-    AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, ListUsage, NoBody,
-    NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
+    AllocationRow, Endpoint, ExtendedAllocationRow, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks,
+    ListUsage, NoBody, NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
 };
 use dunlin_core::text::cpus;
 use serde::de::DeserializeOwned;
@@ -145,12 +145,13 @@ pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
     if let Some(what) = &args.what {
         retain_rows(&mut document, |row: &AllocationRow| matches(&row.replica, what));
     }
-    show(&document, &args.listing, |mut rows: Vec<AllocationRow>| {
+    show(&document, &args.listing, |rows: Vec<ExtendedAllocationRow>| {
+        let mut rows: Vec<AllocationRow> = rows.into_iter().map(render::replica::with_image_health).collect();
         let count = rows.len();
         if !args.all {
             hide_earlier_runs(&mut rows);
         }
-        print_allocations(&with_transfers(client, rows.clone()), &fetch_memory(client, &rows), args.what.as_deref())?;
+        print_allocations(&rows, &fetch_memory(client, &rows), args.what.as_deref())?;
         if rows.len() < count {
             eprintln!("--all also shows earlier runs of cron services ({} more)", count - rows.len());
         }
@@ -158,17 +159,6 @@ pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
         super::last_lines::show_allocations(client, rows);
         Ok(())
     })
-}
-
-/// Replaces the detail of each allocation that waits for a stored image by that image's progress.
-fn with_transfers(client: &Client, mut rows: Vec<AllocationRow>) -> Vec<AllocationRow> {
-    if rows.iter().any(|row| !row.ready || !row.detail.is_empty()) {
-        for transfer in super::image::fetch_transfers(client) {
-            let waiting = rows.iter_mut().filter(|row| row.replica == transfer.replica && row.node == transfer.node);
-            waiting.for_each(|row| row.detail = super::image::describe(&transfer));
-        }
-    }
-    rows
 }
 
 /// The bytes of memory that the running allocations use, by id.

@@ -29,12 +29,14 @@ mod listing;
 mod local_paths;
 mod locations;
 pub(crate) mod logs;
+mod move_in;
 mod network;
 mod node;
 mod node_edit;
 mod notify;
 mod output;
 mod placement;
+mod port_hint;
 mod problems;
 pub(crate) mod project;
 mod registry;
@@ -90,6 +92,7 @@ pub(crate) fn run(mut cli: Cli) -> CommandResult {
         Command::Init(args) => init::run(&args, &data_dir),
         Command::Agent(args) => agent::run(&args, &data_dir),
         Command::Deploy(args) => deploy::run(&client, &args),
+        Command::MoveIn(args) => move_in::run(&client, &args),
         Command::Compose(args) => compose::run(&client, &args.project, &args.verb),
         Command::Up(it) => compose::run(&client, &it.project, &Verb::Up(it.args)),
         Command::Down(it) => compose::run(&client, &it.project, &Verb::Down(it.args)),

@@ -28,6 +28,8 @@ pub(super) fn run(client: &Client, args: &Node, data_dir: &Path) -> CommandResul
         Node::Taint(args) => node_edit::edit_entries(client, OrderWord::Taint, args),
         Node::Rm { node, compromised, durability, json } => rm(client, node, *compromised, durability, *json),
         Node::NewVoters { lost_are_off, json } => new_voters(client, *lost_are_off, *json),
+        Node::Separate(args) => super::install::separate(args, data_dir),
+        Node::Resume { config } => super::install::resume(config.as_deref(), data_dir),
         Node::RemoveNetwork => {
             dunlin_agent::network::remove_network(data_dir).map_err(|error| Failure::failed(error.to_string()))?;
             Ok(ExitCode::SUCCESS)

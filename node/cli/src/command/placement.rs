@@ -1,16 +1,20 @@
 //! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
 
+mod wait;
+
 use std::collections::BTreeSet;
 
 use dunlin_api::{
-    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListRisks, ListVolumes,
-    Move, PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf, WhatIfBody,
+    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListExtendedAllocations,
+    ListProblems, ListRisks, ListVolumes, Move, PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf,
+    WhatIfBody,
 };
+use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ask::Change;
 use dunlin_core::text::listed;
 
 use super::listing::{fetch, show};
-use super::{CommandResult, deploy, image, inspect};
+use super::{CommandResult, deploy, inspect};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -47,15 +51,41 @@ fn summarize(planned: &Planned) -> String {
 }
 
 pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
-    if args.lose_any {
-        return show(&fetch(client, ListRisks, &args.listing)?, &args.listing, |rows| {
-            print_risks(rows)?;
-            print_missing_tails(client)
-        });
-    }
     let body = WhatIfBody { changes: parse_changes(args)? };
-    let answer = client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)?;
-    show(&answer, &args.listing, print_whatif)
+    let forecast = || {
+        if args.lose_any {
+            return fetch(client, ListRisks, &args.listing);
+        }
+        client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)
+    };
+    let (answer, failure) =
+        if args.wait { wait::wait_until_safe(args.timeout, forecast)? } else { (forecast()?, None) };
+
+    let shown = if args.lose_any {
+        show(&answer, &args.listing, |rows| {
+            print_risks(rows)?;
+            print_missing_tails(client)?;
+            warn_of_processors(client, |_| true)
+        })
+    } else {
+        show(&answer, &args.listing, |supposed: Supposed| {
+            let changes = supposed.data.iter().filter(|change| change.action != DataChange::UNPROTECT);
+            let volumes: Vec<String> = changes.flat_map(|change| change.volumes.clone()).collect();
+            print_whatif(supposed)?;
+            if volumes.is_empty() { Ok(()) } else { warn_of_processors(client, |volume| volumes.contains(volume)) }
+        })
+    };
+    failure.map_or(shown, Err)
+}
+
+/// Warns of the volumes whose standby has another processor than their home.
+fn warn_of_processors(client: &Client, is_affected: impl Fn(&String) -> bool) -> Result<(), Failure> {
+    for problem in client.get(ListProblems)? {
+        if problem.reason == ProblemReason::StandbyOtherProcessor.code() && is_affected(&problem.subject) {
+            eprintln!("warning: {}: {}", problem.subject, problem.text);
+        }
+    }
+    Ok(())
 }
 
 fn print_risks(rows: Vec<RiskRow>) -> Result<(), Failure> {
@@ -166,9 +196,10 @@ pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {
     let answer = fetch(client, ExplainReplica { replica: args.replica.clone() }, &args.listing)?;
     show(&answer, &args.listing, |answer: Explained| {
         print_explained(&answer)?;
-        for transfer in image::fetch_transfers(client).iter().filter(|transfer| transfer.replica == answer.replica) {
-            render::print_line(&image::describe(transfer))?;
-        }
+        let service = answer.replica.rsplit_once('.').map(|(service, _)| service.to_owned());
+        let mut rows = client.get(ListExtendedAllocations { service }).unwrap_or_default();
+        rows.retain(|row| row.base.replica == answer.replica);
+        super::wait::describe_pulls(&rows).iter().try_for_each(|pull| render::print_line(pull))?;
         super::last_lines::show_replica(client, answer.replica);
         Ok(())
     })

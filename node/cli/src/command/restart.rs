@@ -2,11 +2,9 @@
 
 pub(super) mod edits;
 
-use std::time::Instant;
-
 use dunlin_api::{RestartBody, RestartServices};
 
-use super::wait::StackWait;
+use super::wait::{Deadline, StackWait};
 use super::{CommandResult, write};
 use crate::args::Restart;
 use crate::client::Client;
@@ -16,7 +14,7 @@ pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
     if !args.keep_files {
         edits::refuse_edited(client, &args.services)?;
     }
-    let started = Instant::now();
+    let mut deadline = Deadline::of_flag(&args.durability);
     let within = write::timeout(&args.durability);
     let body = RestartBody {
         services: args.services.clone(),
@@ -34,7 +32,7 @@ pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
     };
     if args.wait {
         for stack_wait in StackWait::for_restart(client, written.hlc, services)? {
-            stack_wait.wait(client, written, started, within)?;
+            stack_wait.wait(client, written, &mut deadline)?;
         }
     } else if !args.json {
         eprintln!("watch it with: dunlin rollout status");
@@ -74,7 +72,7 @@ mod tests {
             services: vec!["a".to_owned(), "db".to_owned()],
             wait: true,
             keep_files: false,
-            durability: Durability { ack: None, timeout: 60 },
+            durability: Durability::default(),
             json: false,
         };
         let failure = run(&crate::client::local(&dir), &args).expect_err("it went back");

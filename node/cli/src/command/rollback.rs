@@ -12,7 +12,7 @@ use dunlin_gossip::hlc::Hlc;
 
 use super::volume_copy::READ_TIMEOUT;
 use super::volume_history::format_both_times;
-use super::wait::StackWait;
+use super::wait::{Deadline, StackWait};
 use super::{CommandResult, input, write};
 use crate::args::Rollback;
 use crate::client::Client;
@@ -167,7 +167,7 @@ fn await_data(client: &Client, stack: &str, timeout: Duration) -> Result<UpdateR
 
 fn await_services(client: &Client, written: &WrittenBody, services: &[String], args: &Rollback) -> Result<(), Failure> {
     for wait in StackWait::for_restart(client, written.hlc, services)? {
-        wait.wait(client, written, Instant::now(), write::timeout(&args.durability))?;
+        wait.wait(client, written, &mut Deadline::of_flag(&args.durability))?;
     }
     Ok(())
 }

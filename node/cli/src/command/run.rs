@@ -72,12 +72,12 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
             eprintln!("warning: cannot remove {service}: {}", failure.message());
         }
     }
-    ended.ok_or_else(|| {
+    ended.unwrap_or_else(|| {
         let limit = args.max_time.unwrap_or_default();
-        Failure::failed(format!(
+        Err(Failure::failed(format!(
             "no node could start the job within {limit:?}, so it was removed; {}",
             follower.last_reason
-        ))
+        )))
     })
 }
 
@@ -217,11 +217,11 @@ impl<'a> JobFollower<'a> {
         }
     }
 
-    /// Prints the job's output until it finishes, and returns its exit code.
+    /// Prints the job's output until it finishes, and returns its exit code or why it has none.
     ///
     /// Returns `None` if the deadline has passed, the job has never run, and no node accepts it. The cluster enforces
     /// the time limit only from the job's start.
-    fn follow_to_exit(&mut self, hlc: u64, deadline: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
+    fn follow_to_exit(&mut self, hlc: u64, deadline: Option<Instant>) -> Result<Option<CommandResult>, Failure> {
         let first = ListAllocations { service: Some(self.service.clone()) };
         let mut rows: Vec<AllocationRow> = get_with_retry(&self.client.at_least(Some(hlc)), first)?;
         let mut watch = Watch::for_service(self.client, &self.service);
@@ -233,7 +233,7 @@ impl<'a> JobFollower<'a> {
             };
             self.update(row);
             if row.ended_ms.is_some() {
-                return self.finish(row).map(Some);
+                return Ok(Some(self.finish(row)));
             }
             pause = if *row == last && watch.is_polling() { (pause * 2).min(MAX_POLL_INTERVAL) } else { POLL_INTERVAL };
             last.clone_from(row);
@@ -458,7 +458,7 @@ mod tests {
         let requests = agent(&dir, |request| Some(if request.contains("allocations") { ENDED } else { "" }.to_owned()));
         let code =
             JobFollower::new(&crate::client::local(&dir), "shop/x").follow_to_exit(7, None).expect("it ended well");
-        assert_eq!(code, Some(ExitCode::SUCCESS));
+        assert_eq!(code.and_then(Result::ok), Some(ExitCode::SUCCESS));
         let first = requests.recv().expect("a request");
         assert!(first.contains("allocations?service=shop/x&"), "only its own rows are read: {first}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
@@ -474,7 +474,7 @@ mod tests {
             was_up.then(|| if request.contains("allocations") { ENDED.to_owned() } else { String::new() })
         });
         let ended = JobFollower::new(&crate::client::local(&dir), "shop/x").follow_to_exit(7, None);
-        assert!(matches!(ended, Ok(Some(_))), "{ended:?}");
+        assert!(matches!(ended, Ok(Some(Ok(_)))), "{ended:?}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
@@ -491,6 +491,21 @@ mod tests {
         let code = run(&crate::client::local(&dir), &parse_args("--rm --stack default --name x -- true"))
             .expect("it has ended");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
+        assert!(requests.try_iter().any(|line| line.contains("services/remove")));
+        std::fs::remove_dir_all(&dir).expect("cleanup");
+    }
+
+    #[test]
+    fn job_that_fails_without_an_exit_code_is_removed() {
+        const WRITTEN: &str = r#"{"hlc": 7, "durable_on": ["n1"], "wanted": 1, "warnings": []}"#;
+        const LOST: &str = r#"[{"id": "1", "replica": "default/x.1", "phase": "failed", "ended_ms": 5, "epoch": 1}]"#;
+        let dir = std::env::temp_dir().join(format!("dunlin-lost-{}", std::process::id()));
+        let requests = agent(&dir, |request| {
+            let read = if request.contains("allocations") { LOST } else { "" };
+            Some(if request.starts_with("POST") { WRITTEN } else { read }.to_owned())
+        });
+        let ended = run(&crate::client::local(&dir), &parse_args("--rm --stack default --name x -- true"));
+        assert!(ended.is_err_and(|failure| failure.message().contains("has failed")));
         assert!(requests.try_iter().any(|line| line.contains("services/remove")));
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }

@@ -102,12 +102,15 @@ fn parse_host_variable(list: &str) -> Result<Vec<Address>, Failure> {
 /// True if a command acts on this machine, or needs no agent. Such a command ignores contexts and `DUNLIN_HOST`.
 fn is_local(command: &Command) -> bool {
     match command {
-        Command::Node(node) => matches!(node, Node::RemoveNetwork | Node::StopProcesses),
+        Command::Node(node) => {
+            matches!(node, Node::RemoveNetwork | Node::StopProcesses | Node::Separate(_) | Node::Resume { .. })
+        }
         Command::Dns(dns) => matches!(dns, Dns::BenchServer(_)),
         Command::Sim(sim) => !matches!(sim, Sim::FromCluster(_)),
         Command::Secret(secret) => secret.place().local,
         Command::Demo(_)
         | Command::DemoGuard { .. }
+        | Command::MoveIn(_)
         | Command::Install(_)
         | Command::Uninstall(_)
         | Command::Generate(_)
@@ -209,6 +212,8 @@ mod tests {
             "secret ls --local",
             "node stop-processes",
             "node remove-network",
+            "node separate",
+            "node resume",
             "sim list",
         ] {
             assert_eq!(chosen(&format!("DUNLIN_HOST=ssh://x dunlin {words}")), "", "{words}");

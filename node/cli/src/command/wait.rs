@@ -1,30 +1,31 @@
 //! `--wait` of `deploy` and `restart`: waits until every replica is ready and every job is complete.
 
+mod deadline;
+mod remarks;
 mod uptime;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
+pub(super) use deadline::Deadline;
+use dunlin_api::{AllocationRow, ExtendedAllocationRow, RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
 use dunlin_compose::Project;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{FailureAction, ServiceName};
+use remarks::Remarks;
+pub(super) use remarks::{describe_pulls, warn_of_unfinished_first_starts};
 use uptime::Uptimes;
 
 use super::watch::{TICK, Watch};
-use super::{image, last_lines, rollout};
+use super::{last_lines, rollout};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::replica;
 use crate::render::table::cell;
 
-/// The polling interval for image transfers. Each poll queries other nodes.
-const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that has been restarted so often and is down again counts as failing.
 const MAX_RESTARTS: u32 = 3;
-/// The most image transfers that one line describes.
-const MAX_TRANSFERS: usize = 3;
 
 /// A deploy or restart of one stack to wait for.
 #[derive(Debug)]
@@ -35,6 +36,10 @@ pub(super) struct StackWait {
     services: BTreeMap<String, Duration>,
     /// True if a replica that [is failing](is_failing) ends the wait.
     gives_up_early: bool,
+    /// The services whose image's check has to pass, because it did before they moved in.
+    were_healthy: BTreeSet<String>,
+    /// True if the stack has data that the user means to keep, so that no advice may delete it.
+    keeps_data: bool,
 }
 
 /// A condition that is not met yet.
@@ -44,6 +49,14 @@ struct Pending {
     text: String,
     /// The `dunlin` subcommand that shows the cause.
     see: &'static str,
+}
+
+/// The rows that a wait looks at.
+struct Rows {
+    stack: Option<StackRow>,
+    services: Vec<ServiceRow>,
+    rollouts: BTreeMap<String, RolloutRow>,
+    allocations: Vec<ExtendedAllocationRow>,
 }
 
 /// The state of a wait at one moment.
@@ -56,6 +69,8 @@ struct Progress {
     replicas: Vec<AllocationRow>,
     /// The jobs that are not complete.
     open_jobs: Vec<String>,
+    /// The replicas whose first start has no result yet. The wait lasts until it has one, but does not fail for that.
+    first_starts: Vec<String>,
 }
 
 impl StackWait {
@@ -66,7 +81,17 @@ impl StackWait {
             update.map_or(Duration::ZERO, |update| update.monitor)
         };
         let services = project.services.keys().map(|name| (format!("{stack}/{name}"), monitor(name))).collect();
-        Self { stack: stack.to_owned(), services, gives_up_early: false }
+        Self::of_services(stack, services)
+    }
+
+    fn of_services(stack: &str, services: BTreeMap<String, Duration>) -> Self {
+        let stack = stack.to_owned();
+        Self { stack, services, gives_up_early: false, were_healthy: BTreeSet::new(), keeps_data: false }
+    }
+
+    /// Makes it the wait of a move: it lasts until these services pass their image's check, and fails if they do not.
+    pub(super) fn moving_in(self, were_healthy: BTreeSet<String>) -> Self {
+        Self { were_healthy, keeps_data: true, ..self }
     }
 
     /// Makes the wait fail as soon as a replica is unhealthy or keeps crashing, as Docker Compose's does.
@@ -86,8 +111,8 @@ impl StackWait {
             let monitor = rollouts.get(service).map_or(0, |row| row.monitor_ms);
             stacks.entry(stack).or_default().insert(service.clone(), Duration::from_millis(monitor));
         }
-        let wait = |(stack, services): (&str, _)| Self { stack: stack.to_owned(), services, gives_up_early: false };
-        Ok(stacks.into_iter().map(wait).collect())
+        let waits = stacks.into_iter().map(|(stack, services)| Self::of_services(stack, services));
+        Ok(waits.map(|wait| Self { keeps_data: true, ..wait }).collect())
     }
 
     /// Waits until every replica is ready at the new revision, the `monitor` period is over, and every job is complete.
@@ -95,60 +120,72 @@ impl StackWait {
     ///
     /// # Errors
     /// A job or rollout failed or was rolled back, another write superseded this one, or the timeout expired.
-    pub(super) fn wait(
+    pub(super) fn wait(&self, client: &Client, written: &WrittenBody, deadline: &mut Deadline) -> Result<(), Failure> {
+        let mut remarks = Remarks::default();
+        let waited = self.watch(client, written, deadline, &mut remarks);
+        match waited {
+            Ok(()) => eprintln!("all ready or complete after {:.2} s", deadline.elapsed().as_secs_f64()),
+            Err(_) => last_lines::show_services(client, self.services.keys().cloned().collect()),
+        }
+        remarks.print_conclusions(self.keeps_data);
+        waited
+    }
+
+    fn watch(
         &self,
         client: &Client,
         written: &WrittenBody,
-        started: Instant,
-        within: Duration,
+        deadline: &mut Deadline,
+        remarks: &mut Remarks,
     ) -> Result<(), Failure> {
-        let services = || self.services.keys().cloned().collect();
-        self.watch(client, written, started, within).inspect_err(|_| last_lines::show_services(client, services()))
-    }
-
-    fn watch(&self, client: &Client, written: &WrittenBody, started: Instant, within: Duration) -> Result<(), Failure> {
         let period = uptime::period();
         let mut uptimes = Uptimes::new(period, Hlc(written.hlc).wall());
         let show = std::io::stderr().is_terminal();
         let mut shown = String::new();
         let mut ready_at = None;
-        let mut images = Vec::new();
-        let mut images_at = Instant::now();
         let topics = &[Topic::Stacks, Topic::Services, Topic::Rollouts, Topic::Allocations];
         let prefix = format!("{}/", self.stack);
         let mut watch = Watch::new(client, topics, Some(written.hlc))
             .with_filter(move |row| row["replica"].as_str().is_none_or(|replica| replica.starts_with(&prefix)));
         loop {
-            let Progress { mut open, monitor, replicas, open_jobs } = self.check(&mut watch, written)?;
+            let rows = self.read_rows(&mut watch)?;
+            remarks.observe(client, &rows.allocations);
+            let now = Instant::now();
+            deadline.observe(&rows.allocations, now);
+            let Progress { mut open, monitor, replicas, open_jobs, first_starts } = self.check(&rows, written)?;
             for line in uptimes.describe_new_restarts(&replicas) {
                 eprintln!("{line}");
             }
-            let young = uptimes.find_young(&replicas, Instant::now());
-            ready_at = if open.is_empty() { ready_at.or_else(|| Some(Instant::now())) } else { None };
+
+            let young = uptimes.find_young(&replicas, now);
+            ready_at = if open.is_empty() { ready_at.or(Some(now)) } else { None };
             // The period has a known length, so one of them does not count against the timeout.
-            let within = if open.is_empty() { within + period } else { within };
+            let is_late = deadline.has_passed(if open.is_empty() { period } else { Duration::ZERO }, now);
             if open.is_empty() {
                 let watched = |service| Pending { text: format!("{service} to run for {period:?}"), see: "ps" };
                 open.extend(young.into_iter().map(watched));
             }
+            if open.is_empty() && !deadline.has_passed(Duration::ZERO, now) {
+                let first = |replica| Pending { text: format!("the first start of {replica}"), see: "ps" };
+                open.extend(first_starts.into_iter().map(first));
+            }
             if open.is_empty() && ready_at.is_some_and(|at| at.elapsed() >= monitor) {
-                eprintln!("all ready or complete after {:.2} s", started.elapsed().as_secs_f64());
                 return Ok(());
             }
-            if (show && images_at.elapsed() >= IMAGE_POLL_INTERVAL) || started.elapsed() > within {
-                images = self.describe_transfers(client);
-                images_at = Instant::now();
-            }
-            let texts: Vec<&str> = open.iter().map(|open| &open.text).chain(&images).map(String::as_str).collect();
+
+            let texts: Vec<&str> = open.iter().map(|open| open.text.as_str()).collect();
             let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
             // The `monitor` period has a known length and does not count against the timeout.
-            if !open.is_empty() && started.elapsed() > within {
-                let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
-                rows.retain(|row| open_jobs.contains(&row.service));
-                if let Some(failure) = rows.iter().find_map(describe_retried_job) {
+            if !open.is_empty() && is_late {
+                let mut jobs =
+                    rows.allocations.iter().map(|row| &row.base).filter(|row| open_jobs.contains(&row.service));
+                if let Some(failure) = jobs.find_map(describe_retried_job) {
                     return Err(failure);
                 }
-                let what = format!("not ready in time: {line}");
+                let what = format!(
+                    "not ready in time: {}",
+                    [vec![line], describe_pulls(&rows.allocations)].concat().join(", ")
+                );
                 return Err(Failure::new(Kind::TimedOut, what, self.suggest_commands(&open)));
             }
             if show && line != shown {
@@ -159,19 +196,30 @@ impl StackWait {
         }
     }
 
+    /// Reads the allocations last, so that they are no older than a rollout that says it is done.
+    fn read_rows(&self, watch: &mut Watch) -> Result<Rows, Failure> {
+        let stacks: Vec<StackRow> = watch.rows(Topic::Stacks)?;
+        let services = watch.rows(Topic::Services)?;
+        let rollouts = rollouts_by_service(watch)?;
+        let mut allocations: Vec<ExtendedAllocationRow> = watch.rows(Topic::Allocations)?;
+        allocations.retain(|row| self.services.contains_key(&row.base.service));
+        Ok(Rows { stack: stacks.into_iter().find(|row| row.stack == self.stack), services, rollouts, allocations })
+    }
+
     /// Looks at the current rows.
     ///
     /// # Errors
     /// A job or rollout failed, was rolled back, or cannot continue by itself.
-    fn check(&self, watch: &mut Watch, written: &WrittenBody) -> Result<Progress, Failure> {
+    fn check(&self, rows: &Rows, written: &WrittenBody) -> Result<Progress, Failure> {
         // Check the first wave first: until it ends, the previous revisions may still be active.
-        if let Some(text) = describe_wave(watch, &self.stack)? {
+        if let Some(stack) = &rows.stack
+            && let Some(text) = describe_wave(stack)?
+        {
             return Ok(Progress { open: vec![Pending { text, see: "ps" }], ..Progress::default() });
         }
         let hlc = written.hlc;
-        let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
-        let services: BTreeMap<&String, &ServiceRow> = services.iter().map(|row| (&row.service, row)).collect();
-        let rollouts = rollouts_by_service(watch)?;
+        let services: BTreeMap<&String, &ServiceRow> = rows.services.iter().map(|row| (&row.service, row)).collect();
+        let rollouts = &rows.rollouts;
         let mut open = Vec::new();
         let mut longest = Duration::ZERO;
         let mut open_jobs = Vec::new();
@@ -196,29 +244,51 @@ impl StackWait {
             // ready.
             longest = longest.max(*monitor);
         }
-        let mut replicas: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
-        replicas.retain(|row| lasting.get(&row.service).is_some_and(|rollout| rollout.asked == row.revision));
-        // If the rollout reacts to failures, it reports them itself.
-        let is_ignored = |row: &&AllocationRow| lasting.get(&row.service).is_some_and(|it| it.monitor_ms == 0);
-        if let Some(row) = replicas.iter().filter(is_ignored).find(|row| row.phase == "failed") {
-            let what = format!("{} has failed and will not restart: {}", row.replica, cell(&row.detail));
-            return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
+
+        let mut replicas = Vec::new();
+        let mut first_starts = Vec::new();
+        for row in &rows.allocations {
+            let Some(rollout) = lasting.get(&row.base.service).filter(|it| it.asked == row.base.revision) else {
+                continue;
+            };
+            let shown = replica::with_image_health(row.clone());
+            // If the rollout reacts to failures, it reports them itself.
+            self.check_replica(row, &shown, rollout.monitor_ms == 0)?;
+            let must_pass = self.gives_up_early || self.were_healthy.contains(&shown.service);
+            if must_pass && row.image_check.as_ref().is_some_and(|check| check.healthy.is_none()) {
+                open.push(Pending { text: format!("{} to be healthy", shown.replica), see: "ps" });
+            }
+            if row.first_start && deadline::awaits_first_result(row) {
+                first_starts.push(shown.replica);
+            }
+            replicas.push(row.base.clone());
         }
-        if let Some(row) = replicas.iter().find(|row| self.gives_up_early && is_failing(row)) {
-            let what = format!("{} is {}: {}", row.replica, replica::state(row), cell(&row.detail));
-            return Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", row.replica)));
-        }
-        Ok(Progress { open, monitor: longest, replicas, open_jobs })
+        Ok(Progress { open, monitor: longest, replicas, open_jobs, first_starts })
     }
 
-    /// Describes the image transfers that this stack's replicas wait for.
-    fn describe_transfers(&self, client: &Client) -> Vec<String> {
-        let transfers = image::fetch_transfers(client);
-        let own =
-            transfers.iter().filter(|row| row.replica.split_once('/').is_some_and(|(stack, _)| stack == self.stack));
-        let texts: BTreeSet<String> = own.map(image::describe).collect();
-        let more = (texts.len() > MAX_TRANSFERS).then(|| format!("{} more transfers", texts.len() - MAX_TRANSFERS));
-        texts.into_iter().take(MAX_TRANSFERS).chain(more).collect()
+    /// Fails if a replica's state ends the wait. `is_unwatched` is true if its rollout ignores failures.
+    fn check_replica(
+        &self,
+        row: &ExtendedAllocationRow,
+        shown: &AllocationRow,
+        is_unwatched: bool,
+    ) -> Result<(), Failure> {
+        let failed_check = row.image_check.as_ref().filter(|check| check.healthy == Some(false));
+        // A rollout that is rolling back ignores failures too, and reports itself once it is done.
+        let has_no_policy = is_unwatched && self.services.get(&shown.service).is_none_or(Duration::is_zero);
+        let state = if is_unwatched && shown.phase == "failed" {
+            "has failed and will not restart".to_owned()
+        } else if has_no_policy && failed_check.is_some_and(|check| check.awaited) {
+            "is unhealthy, unlike its previous version".to_owned()
+        } else if failed_check.is_some() && self.were_healthy.contains(&shown.service) {
+            "is unhealthy, unlike under Docker Compose".to_owned()
+        } else if self.gives_up_early && is_failing(shown) {
+            format!("is {}", replica::state(shown))
+        } else {
+            return Ok(());
+        };
+        let what = format!("{} {state}: {}", shown.replica, cell(&shown.detail));
+        Err(Failure::new(Kind::Failed, what, format!("dunlin logs {}", shown.replica)))
     }
 
     /// Suggests the commands that show why the conditions are not met.
@@ -320,12 +390,10 @@ fn pending_rollout(rollout: &RolloutRow) -> Result<Option<Pending>, Failure> {
 ///
 /// # Errors
 /// The wave cannot continue by itself.
-fn describe_wave(watch: &mut Watch, stack: &str) -> Result<Option<String>, Failure> {
-    let rows: Vec<StackRow> = watch.rows(Topic::Stacks)?;
-    let Some(row) = rows.into_iter().find(|row| row.stack == stack) else { return Ok(None) };
-    let Some(wave) = row.wave else {
+fn describe_wave(row: &StackRow) -> Result<Option<String>, Failure> {
+    let Some(wave) = row.wave.clone() else {
         // Another node has ended the wave and written the full deploy.
-        return Ok((!row.in_force).then(|| format!("the rest of stack {stack}")));
+        return Ok((!row.in_force).then(|| format!("the rest of stack {}", row.stack)));
     };
     if wave.stays {
         return Err(Failure::new(
@@ -343,6 +411,41 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    /// Looks at a finished rollout of `s/web`, whose replica has this state of its image's check.
+    fn check_image(wait: &StackWait, image_check: &Value) -> Result<usize, String> {
+        let replica = json!({"replica": "s/web.1", "service": "s/web", "phase": "running", "image_check": image_check});
+        let rows = Rows {
+            stack: None,
+            services: read_lenient(&json!([{"service": "s/web", "kind": "service"}])),
+            rollouts: [("s/web".to_owned(), RolloutRow::default())].into(),
+            allocations: vec![read_lenient(&replica)],
+        };
+        let progress = wait.check(&rows, &WrittenBody::default());
+        progress.map(|progress| progress.open.len()).map_err(|failure| failure.message().to_owned())
+    }
+
+    fn wait_for_web(monitor: Duration) -> StackWait {
+        StackWait::of_services("s", [("s/web".to_owned(), monitor)].into())
+    }
+
+    #[test]
+    fn service_that_was_healthy_under_compose_has_to_pass_its_check() {
+        let wait = wait_for_web(Duration::ZERO);
+        assert_eq!(check_image(&wait, &json!({"healthy": false})), Ok(0));
+
+        let wait = wait.moving_in(["s/web".to_owned()].into());
+        assert_eq!(check_image(&wait, &json!({"healthy": null})), Ok(1));
+        assert_eq!(check_image(&wait, &json!({"healthy": true})), Ok(0));
+        assert!(check_image(&wait, &json!({"healthy": false})).is_err_and(|why| why.contains("Docker Compose")));
+    }
+
+    #[test]
+    fn unhealthy_update_is_left_to_a_rollout_that_reacts_to_failures() {
+        let regressed = json!({"healthy": false, "awaited": true});
+        assert!(check_image(&wait_for_web(Duration::ZERO), &regressed).is_err());
+        assert_eq!(check_image(&wait_for_web(Duration::from_secs(5)), &regressed), Ok(0));
+    }
 
     /// Converts a result to the condition's text and suggested command, or to the error message.
     fn simplify(open: Result<Option<Pending>, Failure>) -> Result<Option<(String, &'static str)>, String> {

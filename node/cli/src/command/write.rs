@@ -6,11 +6,14 @@ use std::time::Duration;
 use dunlin_api::{DropBody, RemoveBody, RemoveService, RemoveStack, ScaleBody, ScaleService, WrittenBody};
 use dunlin_core::contract::Ack;
 
-use super::{CommandResult, volume};
+use super::{CommandResult, volume, wait};
 use crate::args::{Durability, Rm, Scale};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
+
+/// The default of `--timeout`, in seconds.
+const DEFAULT_TIMEOUT: u32 = 60;
 
 /// Parses `--ack`.
 pub(super) fn ack(durability: &Durability) -> Result<Ack, Failure> {
@@ -28,12 +31,12 @@ pub(super) fn ack(durability: &Durability) -> Result<Ack, Failure> {
 
 /// Returns `--timeout` as a duration.
 pub(super) fn timeout(durability: &Durability) -> Duration {
-    Duration::from_secs(durability.timeout.into())
+    Duration::from_secs(durability.timeout.unwrap_or(DEFAULT_TIMEOUT).into())
 }
 
 /// Returns `--timeout` in milliseconds, for a request body.
 pub(super) fn timeout_ms(durability: &Durability) -> u64 {
-    u64::from(durability.timeout) * 1_000
+    u64::from(durability.timeout.unwrap_or(DEFAULT_TIMEOUT)) * 1_000
 }
 
 /// Prints the result of a write. Returns exit code 3 if fewer nodes have stored it than requested.
@@ -91,6 +94,10 @@ pub(super) fn scale(client: &Client, args: &Scale) -> CommandResult {
 }
 
 pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
+    if !args.volumes {
+        let prefix = format!("{}/", args.stack);
+        wait::warn_of_unfinished_first_starts(client, |service| service == args.stack || service.starts_with(&prefix));
+    }
     if args.stack.contains('/') {
         if args.volumes {
             let what = "--volumes works only for a whole stack, because its other services may mount them";

@@ -1,8 +1,18 @@
 //! The words for the state of a replica, which all views share.
 
-use dunlin_api::AllocationRow;
+use dunlin_api::{AllocationRow, ExtendedAllocationRow};
 use dunlin_core::text::{RESTART_SHOWN, RESTARTING, RUN_ONCE_HINT, restarts};
 use dunlin_gossip::time::Wall;
+
+/// A row whose phase is the result of its image's health check, as Docker shows it. In JSON, the phase stays `running`.
+pub(crate) fn with_image_health(row: ExtendedAllocationRow) -> AllocationRow {
+    let phase = match row.image_check.and_then(|check| check.healthy).filter(|_| row.base.phase == "running") {
+        Some(true) => "healthy".to_owned(),
+        Some(false) => "unhealthy".to_owned(),
+        None => return row.base,
+    };
+    AllocationRow { phase, ..row.base }
+}
 
 /// A replica's phase, or `restarting` between two runs.
 pub(crate) fn state(row: &AllocationRow) -> &str {

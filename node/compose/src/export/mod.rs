@@ -18,11 +18,15 @@ use alloc::vec::Vec;
 pub use diff::{RESTARTED, changed_fields};
 use dunlin_core::TOGETHER;
 use dunlin_core::docker::{EXPOSE_LABEL, cluster_socket_constraint};
+use dunlin_core::http::guesses::GUESS_LABEL;
 use dunlin_core::images::WRITTEN_LABEL;
+use dunlin_core::images::check::{CHECK_LABEL, CheckOverrides};
+use dunlin_core::port_variable;
 use dunlin_gossip::model::{
     DockerView, FileTree, HealthCheck, Probe, ProtectionLevel, RolloutPolicy, Service, ServiceName, ServiceSpec,
     StackName, StartCondition, VolumeName, Workload,
 };
+use dunlin_gossip::time::Duration;
 use mapping::{Mapping, duration};
 use serde_json::{Value, json};
 pub use yaml::to_yaml;
@@ -185,11 +189,27 @@ fn write_health(check: &HealthCheck, out: &mut Mapping) {
 }
 
 /// Writes the labels of the file, and the keys that dunlin's own labels stand for.
+fn write_check_overrides(overrides: CheckOverrides, out: &mut Mapping) {
+    let CheckOverrides { disable, interval_ms, timeout_ms, retries, start_period_ms } = overrides;
+    out.put("healthcheck.disable", disable);
+    out.put("healthcheck.retries", retries);
+    for (key, ms) in [("interval", interval_ms), ("timeout", timeout_ms), ("start_period", start_period_ms)] {
+        out.put(&format!("healthcheck.{key}"), (ms > 0).then(|| duration(Duration::from_millis(ms))));
+    }
+}
+
 fn write_labels(spec: &ServiceSpec, out: &mut Mapping) {
     let mut labels = spec.labels.clone();
     out.put("x-dunlin.pinned_from", labels.remove(WRITTEN_LABEL));
     out.put("expose", labels.remove(EXPOSE_LABEL).map(|ports| ports.split(',').collect::<Value>()));
     out.put("x-ports", labels.remove(dunlin_routes::X_PORTS_LABEL).map(|ports| ports.split(',').collect::<Value>()));
+    labels.remove(GUESS_LABEL);
+    labels.remove(port_variable::LABEL);
+    out.set_unless("x-dunlin.port_variable", port_variable::read_choice(spec), None);
+    labels.remove(CHECK_LABEL);
+    if let Some(overrides) = CheckOverrides::read(&spec.labels) {
+        write_check_overrides(overrides, out);
+    }
     let is_together = labels.remove(TOGETHER).is_some();
     out.set_unless("x-dunlin.rebalance", is_together || !spec.placing.stays, true);
     out.put("labels", json!(labels));

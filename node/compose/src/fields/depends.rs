@@ -283,7 +283,8 @@ fn check_condition(next: &DependencyEntry<'_>, service: &Service, log: &mut Log<
         let remedy = "give it deploy.mode: global-job, or write condition: service_started";
         log.error(condition.mark, &condition.path, what, remedy);
     } else if *until == StartCondition::Healthy && service.spec.health.is_none() {
-        let what = format!("{name} has no health check in the file, and counts as healthy once it has run for 1 s");
-        log.warn(condition.mark, &condition.path, what, "add a 'healthcheck': the image's HEALTHCHECK is not used");
+        let what = format!("{name} has no health check in the file, so its image's HEALTHCHECK decides");
+        let remedy = "if the image has none, add a 'healthcheck', or it counts as healthy after 1 s";
+        log.warn(condition.mark, &condition.path, what, remedy);
     }
 }

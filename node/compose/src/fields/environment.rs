@@ -5,13 +5,15 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{ContainerOption, PortSpec, ServiceName, Workload};
+use dunlin_core::port_variable;
+use dunlin_gossip::model::{ContainerOption, PortSpec, ServiceName, ServiceSpec, Workload};
 
 use super::labels::{self, FORMS};
 use super::ports::Port;
 use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::interpolate::Variables;
 use crate::parse::Services;
+use crate::schema::Fields;
 use crate::tree::{Kind, Node};
 use crate::value::{ScalarType, Value, quoted, scalar_type};
 
@@ -22,6 +24,16 @@ const RESERVED: &str = "DUNLIN_";
 pub(crate) fn port_variables(ports: &[Port]) -> BTreeMap<String, Option<u16>> {
     let first = ports.first().map(|port| ("PORT".to_string(), port.spec.published));
     first.into_iter().chain(ports.iter().map(|p| (PortSpec::variable(&p.spec.name), p.spec.published))).collect()
+}
+
+/// Reads `x-dunlin.port_variable` of a service.
+pub(super) fn read_port_variable(dunlin: Option<&Fields<'_>>, spec: &mut ServiceSpec, log: &mut Log<'_>) {
+    let Some(value) = dunlin.and_then(|fields| fields.get("port_variable")) else { return };
+    let Some(is_on) = value.boolean(log) else { return };
+    if !is_on && spec.workload.image().is_none() {
+        value.error(log, "a host process needs PORT to find its port", "remove the key");
+    }
+    port_variable::choose(spec, is_on);
 }
 
 /// Reads the variables of a service. It may set one of `port_vars` only to the value that the node would set. A

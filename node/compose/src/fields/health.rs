@@ -7,8 +7,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::num::NonZeroU16;
 
+use dunlin_core::images::check::CheckOverrides;
 use dunlin_gossip::model::{HealthCheck, Probe};
-use dunlin_gossip::time::Duration;
+use dunlin_gossip::time::{Duration, millis};
 
 use super::amounts::{duration, positive_duration};
 use super::ports::Port;
@@ -26,6 +27,9 @@ const COMPOSE_DEFAULTS: Times = Times {
     retries: 3,
     start_period: Duration::ZERO,
 };
+/// The image's own values apply.
+const UNSET: Times =
+    Times { interval: Duration::ZERO, timeout: Duration::ZERO, retries: 0, start_period: Duration::ZERO };
 /// HTTP and TCP probes are cheap, so they run often. A dead replica then leaves DNS within seconds.
 const DUNLIN_DEFAULTS: Times = Times {
     interval: Duration::from_secs(2),
@@ -66,21 +70,51 @@ impl Times {
     }
 }
 
-/// Reads Compose's `healthcheck`. Returns `None` if it is disabled or has no valid test.
-pub(crate) fn compose(value: &Value<'_>, log: &mut Log<'_>) -> Option<HealthCheck> {
-    let fields = Fields::read(&schema::HEALTHCHECK, value, log)?;
-    let times = COMPOSE_DEFAULTS.read(&fields, log);
-    let disabled = fields.get("disable").and_then(|v| v.boolean(log)).unwrap_or(false);
-    if disabled {
-        return None;
+/// The meaning of Compose's `healthcheck`.
+enum ComposeCheck {
+    /// It has a `test`.
+    Own(HealthCheck),
+    /// It disables the image's check, or changes its timing.
+    OfImage(CheckOverrides),
+}
+
+/// Reads a service's `healthcheck`. Returns its check, or else the label with the settings for the image's check.
+pub(crate) fn compose(
+    service: &Fields<'_>,
+    is_exec: bool,
+    log: &mut Log<'_>,
+) -> (Option<HealthCheck>, Option<(String, String)>) {
+    match service.get("healthcheck").and_then(|value| read_compose(value, is_exec, log)) {
+        Some(ComposeCheck::Own(check)) => (Some(check), None),
+        Some(ComposeCheck::OfImage(overrides)) => (None, overrides.to_label()),
+        None => (None, None),
     }
+}
+
+/// Returns `None` if the `healthcheck` is invalid, or has no effect on a process.
+fn read_compose(value: &Value<'_>, is_exec: bool, log: &mut Log<'_>) -> Option<ComposeCheck> {
+    let fields = Fields::read(&schema::HEALTHCHECK, value, log)?;
     let test = fields.get("test").filter(|test| !matches!(&test.node.kind, Kind::List(items) if items.is_empty()));
-    let Some(test) = test else {
-        let what = "a health check without 'test' is ignored: dunlin does not use the image's HEALTHCHECK";
-        value.warn_once(log, what, "add 'test'");
-        return None;
+    let times = if test.is_some() { COMPOSE_DEFAULTS } else { UNSET }.read(&fields, log);
+    let is_disabled = fields.get("disable").and_then(|v| v.boolean(log)).unwrap_or(false);
+    let overrides = match test {
+        Some(test) if !is_disabled && let Some(argv) = command(test, log) => {
+            return Some(ComposeCheck::Own(times.check(Probe::Command(argv))));
+        }
+        None if !is_disabled && is_exec => {
+            value.warn_once(log, "a health check without 'test' has no effect on a process", "add 'test'");
+            return None;
+        }
+        None if !is_disabled => CheckOverrides {
+            disable: false,
+            interval_ms: millis(times.interval),
+            timeout_ms: millis(times.timeout),
+            retries: times.retries,
+            start_period_ms: millis(times.start_period),
+        },
+        Some(_) | None => CheckOverrides { disable: true, ..CheckOverrides::default() },
     };
-    command(test, log).map(|argv| times.check(Probe::Command(argv)))
+    (!is_exec).then_some(ComposeCheck::OfImage(overrides))
 }
 
 /// `healthcheck.start_interval` of a service. Docker reads zero as the default.

@@ -71,7 +71,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     };
     let ports = read_ports(&fields, dunlin_fields.as_ref(), context, log);
     let dunlin = dunlin(dunlin_fields.as_ref(), member.value.node, &ports, log);
-    let compose_check = fields.get("healthcheck").and_then(|v| health::compose(v, log));
+    let (compose_check, check_label) = health::compose(&fields, context.is_exec, log);
     if let (Some(_), Some(at)) = (fields.get("healthcheck"), dunlin_check) {
         at.error(log, "the service has two health checks", "keep one of 'healthcheck' and 'x-dunlin.healthcheck'");
     }
@@ -89,7 +89,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
     let mut labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
     labels.extend(dunlin_fields.as_ref().and_then(|f| workload::pinned_label(f, workload.as_ref()?, log)));
-    labels.extend(http::read_x_ports(member.value.node));
+    labels.extend(http::read_x_ports(member.value.node).into_iter().chain(check_label));
     let routes = dunlin_fields.as_ref().and_then(|f| f.get("http"));
     let constraints = deploy.constraints.into_iter().chain(more).chain(on_volume).chain(address_constraints(&ports));
     let constraints = places.note_constraints(constraints);
@@ -134,6 +134,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     limits::check_against_limits(&fields, &spec, log);
     let mut service = Service { mode: deploy.mode, spec };
     service.spec.routes_to_lowest_port = Declared::read(&service.spec).has_router_without_port();
+    environment::read_port_variable(dunlin_fields.as_ref(), &mut service.spec, log);
     publish_ports(&mut service, &ports, dunlin_fields.as_ref().and_then(|f| f.get("publish")), log);
     if let Some(at) = routes.filter(|_| service.mode.job().is_some()) {
         at.error(log, "a job cannot have routes", "remove 'http', or let the service run all the time");

@@ -198,7 +198,7 @@ fn identity(key: &str, item: &Node) -> Option<String> {
 }
 
 /// Merges two sets of pairs. A pair of `over` replaces the pairs of `base` with the same name.
-pub(super) fn overlay(mut base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
+pub(crate) fn overlay(mut base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
     let again: BTreeSet<&str> = over.iter().map(|entry| entry.key.as_str()).collect();
     base.retain(|entry| !again.contains(entry.key.as_str()));
     base.extend(over);
@@ -223,7 +223,7 @@ pub(crate) fn pairs(value: &Node) -> Option<Vec<Entry>> {
 
 /// Converts `depends_on` to the entries of its long form. A name in the short form gets explicit defaults, so that it
 /// overrides an earlier long form. Returns `None` if the value is neither a mapping nor a list of names.
-fn dependency_entries(value: &Node) -> Option<Vec<Entry>> {
+pub(crate) fn dependency_entries(value: &Node) -> Option<Vec<Entry>> {
     let of_name = |item: &Node| {
         let Kind::Scalar(name) = &item.kind else { return None };
         let defaults = [("condition", "service_started"), ("required", "true")];
@@ -240,7 +240,7 @@ fn dependency_entries(value: &Node) -> Option<Vec<Entry>> {
 }
 
 /// Makes a mapping entry whose value is a string, or null.
-pub(super) fn pair(key: String, text: Option<String>, mark: Mark) -> Entry {
+pub(crate) fn pair(key: String, text: Option<String>, mark: Mark) -> Entry {
     let scalar = Scalar { plain: text.is_none(), text: text.unwrap_or_default() };
     Entry { key, mark, value: Node { mark, kind: Kind::Scalar(scalar) } }
 }

@@ -25,7 +25,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-pub(crate) use merge::pairs;
+pub(crate) use merge::{dependency_entries, overlay, pair, pairs};
 pub use proxy::Proxies;
 
 use self::binds::PathUses;

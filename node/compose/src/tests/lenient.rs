@@ -31,7 +31,8 @@ fn equivalent_spelling_is_accepted_without_warning() {
         ("deploy: {placement: {max_replicas_per_node: 0, preferences: [spread: node.id]}}", ""),
         ("deploy: {restart_policy: {window: 0s}}", ""),
         ("healthcheck: {test: x, interval: 0s, timeout: 0s, retries: 0}", "healthcheck: {test: x}"),
-        ("healthcheck: {test: x, disable: true}", ""),
+        ("healthcheck: {test: x, disable: true}", "healthcheck: {test: [NONE]}"),
+        ("healthcheck: {test: [], retries: 0}", ""),
         ("command: echo $$(date +%s) $1", "command: [echo, '$$(date +%s)', '$$1']"),
     ] {
         assert_eq!(read_service(written), (image(meant), Vec::new()), "{written}");
@@ -59,8 +60,6 @@ fn unsupported_value_is_approximated_with_one_warning() {
         ("working_dir: app", "working_dir: /app", "a relative working_dir"),
         ("command: a b && c", "command: a b", "no shell runs this command"),
         ("command: !shell a", "command: a", "the YAML tag !shell is ignored"),
-        ("healthcheck: {test: []}", "", "a health check without 'test'"),
-        ("healthcheck: {interval: 5s}", "", "a health check without 'test'"),
         ("ports: [{target: 80, app_protocol: a/b}]", "ports: [80]", "\"a/b\" is not a valid protocol name"),
         ("ports: [{target: 80, name: web ui}]", "ports: [80]", "\"web ui\" is not a valid port name"),
     ] {

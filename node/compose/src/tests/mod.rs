@@ -20,6 +20,7 @@ mod networks;
 mod peers;
 mod placement;
 mod ports;
+mod pre_start;
 mod projects;
 mod pulls;
 mod roles;

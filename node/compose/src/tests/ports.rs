@@ -273,3 +273,18 @@ fn ports_that_replicas_can_share_cause_no_contradiction() {
     let apart = "services: {a: {image: i, ports: ['80:80']}, b: {image: i, ports: ['10.0.0.51:80:80']}}";
     assert_eq!(parse_ok(apart).warnings.len(), 0);
 }
+
+#[test]
+fn port_variable_of_a_service_wins_over_that_of_the_file() {
+    let project = parse_ok(
+        "x-dunlin: {port_variable: false}
+services: {a: {image: i}, b: {image: i, x-dunlin: {port_variable: true}}, c: {command: i}}",
+    );
+    let choices = project.services.values().map(|service| dunlin_core::port_variable::read_choice(&service.spec));
+    assert_eq!(Vec::from_iter(choices), [Some(false), Some(true), None]);
+    assert!(image("").spec.labels.is_empty());
+    check_process(&[(
+        "x-dunlin: {port_variable: false}",
+        &["4:31: services.s.x-dunlin.port_variable: a host process"],
+    )]);
+}

@@ -23,9 +23,10 @@ fn needs_admin(body: &str) -> bool {
 }
 
 fn file_needs_admin(text: &str) -> bool {
-    let (name, service) = read(text).expect(text).services.pop_first().expect("a service");
-    let key = ServiceKey { stack: StackName::new("shop").expect("a name"), service: name };
-    !list_violations(&key, &service.spec, &Grant { role: Role::Deploy, ..Grant::ADMIN }).is_empty()
+    read(text).expect(text).services.into_iter().any(|(name, service)| {
+        let key = ServiceKey { stack: StackName::new("shop").expect("a name"), service: name };
+        !list_violations(&key, &service.spec, &Grant { role: Role::Deploy, ..Grant::ADMIN }).is_empty()
+    })
 }
 
 #[test]

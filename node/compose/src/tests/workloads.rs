@@ -109,6 +109,23 @@ fn health_checks_become_probes() {
 }
 
 #[test]
+fn health_check_without_test_applies_to_that_of_the_image() {
+    use dunlin_core::images::check::CheckOverrides;
+    let read = |check: &str| {
+        let project = parse_ok(&wrap(&format!("image: i\nhealthcheck: {check}")));
+        assert_eq!(project.warnings, []);
+        CheckOverrides::read(&project.services.values().next().expect("a service").spec.labels)
+    };
+    let unchanged = CheckOverrides::default();
+    assert_eq!(read("{disable: true}"), Some(CheckOverrides { disable: true, ..unchanged }));
+    assert_eq!(
+        read("{interval: 5s, retries: 9}"),
+        Some(CheckOverrides { interval_ms: 5_000, retries: 9, ..unchanged })
+    );
+    assert_eq!(read("{test: x, interval: 5s}"), None);
+}
+
+#[test]
 fn invalid_health_check_is_refused() {
     check_process(&[
         (

@@ -45,6 +45,10 @@ impl OwnAllocation {
         self.record.ready = false;
         self.record.detail = detail;
         self.health = None;
+        self.side_check = None;
+        self.empty_mounts = 0;
+        self.is_first_run = false;
+        self.record.image_health = None;
         self.unhealthy_since = None;
         self.resend = None;
         self.killing = false;

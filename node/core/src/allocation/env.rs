@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, PortSpec, Protocol, ServiceSpec, Workload};
 
+use crate::port_variable;
+
 /// The complete environment. dunlin's variables override the specification's, except for a container's port variables:
 /// they hold the container's inner ports, and its image may expect other values under the same names.
 pub(crate) fn environment(
@@ -34,6 +36,7 @@ pub(crate) fn environment(
                 Workload::Exec(_) => {
                     env.insert(variable, port.outer.to_string());
                 }
+                Workload::Docker(_) if port_variable::is_off(spec) => {}
                 Workload::Docker(_) => {
                     env.entry(variable).or_insert_with(|| port.inner.to_string());
                 }

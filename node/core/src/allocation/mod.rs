@@ -4,11 +4,12 @@
 //! copies. `engine::allocation` turns driver events and timers into transitions of the table in `state`.
 
 pub(crate) mod address;
-mod checks;
+pub(crate) mod checks;
 pub(crate) mod drive;
 pub(crate) mod ending;
 pub(crate) mod env;
 pub(crate) mod fetch;
+pub(crate) mod first_start;
 pub(crate) mod learn;
 mod loser;
 pub(crate) mod names;
@@ -30,6 +31,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use checks::SideCheck;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::hlc::Hlc;
@@ -98,6 +100,17 @@ pub(crate) struct OwnAllocation {
     pub(crate) was_ready: bool,
     pub(crate) restarts: Restarts,
     pub(crate) health: Option<Health>,
+    pub(crate) side_check: Option<Box<SideCheck>>,
+    /// The number of mounts that were empty when this run started.
+    empty_mounts: u32,
+    /// True if another of its mounts had files then.
+    has_files: bool,
+    /// True if an earlier claim of the replica has been ready, at any revision.
+    pub(crate) has_run: bool,
+    /// True if this run is a [first start](first_start) that is not known to be finished.
+    is_first_run: bool,
+    /// Set while the driver reports a pull.
+    pub(crate) pull_reports: Option<PullReports>,
     /// The scan that finds at which of the node's addresses the workload listens, if one is needed.
     pub(crate) port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
@@ -160,6 +173,12 @@ impl OwnAllocation {
             was_ready: false,
             restarts: Restarts::default(),
             health: None,
+            side_check: None,
+            empty_mounts: 0,
+            has_files: false,
+            has_run: false,
+            is_first_run: false,
+            pull_reports: None,
             port_scan: None,
             address: AddressState::Usable,
             is_adopted: false,
@@ -183,19 +202,6 @@ impl OwnAllocation {
             avoid: BTreeSet::new(),
             joined: Joined::new(),
             learning: Learning::default(),
-        }
-    }
-
-    /// Resumes the readiness checks of an adopted run. Does nothing if its service is not known here.
-    pub(crate) fn begin_checks(&mut self, now: Instant) {
-        if self.spec().is_some_and(|spec| spec.health.is_some()) {
-            self.health = Some(Health::begin(now, self.record.ready, self.has_had_data()));
-        } else if self.service.is_some() && !self.record.ready {
-            self.begin_unchecked(now);
-        } else if self.service.is_some() {
-            self.ready_at.get_or_insert(now);
-            self.record.ready = self.address == AddressState::Usable;
-            self.record.ready_once = true;
         }
     }
 
@@ -256,9 +262,9 @@ impl OwnAllocation {
         self.record.host_name.is_some()
     }
 
-    /// When an unhealthy run is restarted.
+    /// When an unhealthy run is restarted. A first start never is: the next would take half-made data for complete.
     pub(crate) fn restart_due(&self) -> Option<Instant> {
-        if self.killing {
+        if self.killing || self.record.is_in_first_start() {
             return None;
         }
         let due = self.unhealthy_since? + self.unhealthy_timeout();
@@ -282,7 +288,8 @@ impl OwnAllocation {
             Phase::Unhealthy => earliest(earliest(looks, self.restart_due()), earliest(self.resend, expires)),
             Phase::Exited | Phase::Failed => None,
         };
-        earliest(earliest(work, self.publish), self.fetch_due())
+        let pull = earliest(self.fetch_due(), self.pull_reports.map(|reports| reports.expires));
+        earliest(earliest(work, self.publish), pull)
     }
 
     /// How long a replica may stay unhealthy before it is restarted.
@@ -372,6 +379,14 @@ pub(crate) struct Stray {
     pub(crate) again: Instant,
     /// True if it has survived an earlier stop. It may never exit.
     pub(crate) stays: bool,
+}
+
+/// The times of the driver's reports on a pull.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PullReports {
+    pub(crate) published_at: Instant,
+    /// When the pull counts as over without another report.
+    pub(crate) expires: Instant,
 }
 
 /// The fetch of an image that must finish before an own allocation is replaced.

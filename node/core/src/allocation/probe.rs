@@ -1,7 +1,8 @@
 //! Derives a run's health from probe results.
 //!
 //! The first probe is immediate. Until the first pass, probes follow quickly, so that a service with a long interval
-//! becomes ready soon. Only failures that are a full interval apart count.
+//! becomes ready soon. Only failures that are a full interval apart count. A [first start](super::first_start) has
+//! Docker's timing instead.
 
 use dunlin_gossip::model::HealthCheck;
 use dunlin_gossip::time::{Duration, Instant};
@@ -14,6 +15,9 @@ const SLACK: Duration = Duration::from_millis(500);
 const PASSES: u32 = 2;
 /// The shortest interval. A zero in another node's record must not cause a busy loop.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Docker's default pause between probes during the start period.
+const DOCKER_START_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A run with data is not restarted for its health within this time, unless it has passed a probe. A database that
 /// replays its log would begin again.
@@ -39,6 +43,8 @@ pub(crate) struct Health {
     started: Instant,
     next: Instant,
     pending: Option<(u64, Instant)>,
+    /// True if the pending probe has got extra time.
+    is_extended: bool,
     pause: Duration,
     well: Option<bool>,
     failures: u32,
@@ -46,6 +52,8 @@ pub(crate) struct Health {
     counted: Instant,
     /// True for a run with data, until its first pass.
     may_be_recovering: bool,
+    /// True for a first start, until its first pass.
+    has_docker_timing: bool,
 }
 
 impl Health {
@@ -56,13 +64,27 @@ impl Health {
             started: now,
             next: now,
             pending: None,
+            is_extended: false,
             pause: FIRST_PAUSE,
             well: known,
             failures: 0,
             passes: 0,
             counted: now,
             may_be_recovering: has_data && !well,
+            has_docker_timing: false,
         }
+    }
+
+    /// Starts tracking a run whose probes come no sooner than Docker's would.
+    pub(crate) fn begin_as_docker(now: Instant, check: &HealthCheck, start_interval: Option<Duration>) -> Self {
+        let health = Self { has_docker_timing: true, ..Self::begin(now, false, true) };
+        Self { next: now + health.docker_pause(check, start_interval, now), ..health }
+    }
+
+    fn docker_pause(&self, check: &HealthCheck, start_interval: Option<Duration>, now: Instant) -> Duration {
+        let is_starting = self.is_starting(check, now);
+        let pause = if is_starting { start_interval.unwrap_or(DOCKER_START_INTERVAL) } else { check.interval };
+        pause.max(MIN_INTERVAL)
     }
 
     /// The earliest time at which failed probes may restart the run.
@@ -82,12 +104,22 @@ impl Health {
             return false;
         }
         self.pending = Some((token, now + patience + SLACK));
+        self.is_extended = false;
         true
     }
 
     /// The token of the pending probe, if it has timed out.
     pub(crate) fn overdue(&self, now: Instant) -> Option<u64> {
         self.pending.filter(|(_, deadline)| now >= *deadline).map(|(token, _)| token)
+    }
+
+    /// Gives the pending probe extra time once, if it has timed out.
+    pub(crate) fn extend_overdue(&mut self, by: Duration, now: Instant) {
+        if let Some(token) = self.overdue(now)
+            && !core::mem::replace(&mut self.is_extended, true)
+        {
+            self.pending = Some((token, now + by));
+        }
     }
 
     /// Records a probe result. During the start period, `start_interval` is the longest pause before the next probe.
@@ -111,7 +143,14 @@ impl Health {
             self.next = self.next.min(now + RECOVERY_PAUSE.max(now.since(self.started) / RECOVERY_PAUSE_PART));
         }
         self.pause = self.pause.saturating_mul(2).min(interval);
-        if passed { self.pass(now + interval) } else { self.fail(check, interval, now) }
+        if passed {
+            return self.pass(now + interval);
+        }
+        let change = self.fail(check, interval, now);
+        if self.has_docker_timing {
+            self.next = now + self.docker_pause(check, start_interval, now);
+        }
+        change
     }
 
     /// Drops a probe that could not be made. It counts neither as passed nor as failed.
@@ -129,6 +168,7 @@ impl Health {
     fn pass(&mut self, next: Instant) -> HealthChange {
         self.failures = 0;
         self.passes = self.passes.saturating_add(1);
+        self.has_docker_timing = false;
         let has_recovered = core::mem::take(&mut self.may_be_recovering);
         match self.well {
             Some(true) => HealthChange::Unchanged,
@@ -168,6 +208,18 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn overdue_probe_gets_extra_time_only_once() {
+        let at = Instant::from_millis;
+        let lag = Duration::from_secs(2);
+        let mut health = Health::begin(at(0), true, false);
+        assert!(health.begin_probe(7, Duration::from_millis(500), at(0)));
+        health.extend_overdue(lag, at(1_000));
+        assert_eq!((health.overdue(at(1_000)), health.due()), (None, at(3_000)));
+        health.extend_overdue(lag, at(3_000));
+        assert_eq!(health.overdue(at(3_000)), Some(7));
+    }
+
     fn check() -> HealthCheck {
         HealthCheck {
             probe: Probe::Command(Vec::new()),
@@ -204,6 +256,17 @@ mod tests {
         let longest = (0..60).map(|second| pause_after_failure(Instant::from_millis(second * 1_000))).max();
         assert_eq!(longest, Some(Duration::from_secs(1)));
         assert_eq!(pause_after_failure(Instant::from_millis(60_000)), check.interval);
+    }
+
+    #[test]
+    fn first_start_is_probed_when_docker_would() {
+        let mut health = Health::begin_as_docker(Instant::ZERO, &check(), None);
+        assert_eq!(probe(&mut health, false), (HealthChange::Unchanged, Instant::from_millis(10_000)));
+        assert_eq!(probe(&mut health, false), (HealthChange::Unhealthy, Instant::from_millis(20_000)));
+        assert_eq!(probe(&mut health, true), (HealthChange::Healthy, Instant::from_millis(30_000)));
+
+        let check = HealthCheck { start_period: Duration::from_secs(60), ..check() };
+        assert_eq!(Health::begin_as_docker(Instant::ZERO, &check, None).due(), Instant::from_millis(5_000));
     }
 
     #[test]

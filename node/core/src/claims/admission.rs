@@ -15,7 +15,7 @@ use dunlin_placement::{HeldPorts, Room, device};
 
 use super::judge::has_ended;
 use super::{ports, rules};
-use crate::allocation::{Durability, OwnAllocation, learn};
+use crate::allocation::{Durability, OwnAllocation, first_start, learn};
 use crate::data::homes::keeps_data;
 use crate::poison;
 use crate::rollout::failure;
@@ -95,9 +95,12 @@ impl NewClaim<'_> {
         let (id, mut record) =
             rules::new_claim(cluster.me, replica, current, grant.ports, grant.devices, grant.epoch, wall);
         record.routed = routed_ports(&current.service.spec, &cluster.config.header);
+        record.awaits_image_check = failure::must_pass_image_check(cluster, replica, current.revision);
+        record.first_start = first_start::inherit(cluster.view, replica, wall);
         let claimed = if planted(Bug::StartedBeforeDisk) { Durability::Durable } else { Durability::Staged };
         let mut own = OwnAllocation::new(record, Some(Arc::clone(&current.service)), claimed, now);
         own.was_ready = failure::was_ready_at(cluster, replica, current.revision);
+        own.has_run = own.was_ready || cluster.view.of_replica(replica).any(|(.., alloc)| alloc.ready_once);
         own.reserve(learn::initial_reservation(cluster.view, &replica.service, &current.service.spec, grant.free));
         own.after = self.predecessors(cluster);
         (id, own)

@@ -56,7 +56,8 @@ impl Isolation {
         let is_new = match state {
             MemberState::Down => self.on_down(node, gossip.roster_size(), now),
             MemberState::Suspect if reason == MemberReason::Silence => {
-                self.on_failed_probe(gossip.roster_size(), gossip.probe_period(), now)
+                // The lag lengthens both phases of a probe that fails.
+                self.on_failed_probe(gossip.roster_size(), gossip.probe_period() + gossip.input_lag(now) * 2, now)
             }
             MemberState::Alive | MemberState::Left => {
                 self.lost.remove(&node);

@@ -254,7 +254,7 @@ fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current:
             return Rivals::Winner(node);
         }
         if is_old && other.revision == current.revision && found != Rivals::SuccessorReady {
-            found = if other.ready { Rivals::SuccessorReady } else { Rivals::SuccessorStarting };
+            found = if other.is_updated() { Rivals::SuccessorReady } else { Rivals::SuccessorStarting };
         }
     }
     found

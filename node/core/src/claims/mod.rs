@@ -8,12 +8,14 @@
 //! | `scheduler`, `schedule` | Which replicas need a check, and when? |
 //! | `judge`, `stand_in` | Does an own allocation keep running? |
 //! | `round`, `plan`, `preempt` | Is it this node's turn to claim a replica that has no owner? |
+//! | `backoff` | How much longer does an overloaded node wait for the claims of others? |
 //! | `admission`, [`ports`] | Does the claim fit here, and with which ports and devices? |
 //! | `holddown`, `isolation` | Is a node too unreliable to take over work? |
 //! | `rebalance` | Which replicas does a new node take from fuller ones? |
 //! | [`rules`] | The arithmetic that all nodes share. |
 
 pub(crate) mod admission;
+mod backoff;
 pub(crate) mod holddown;
 mod isolation;
 pub(crate) mod judge;

@@ -9,14 +9,15 @@ use core::cmp::Reverse;
 use core::iter::{Enumerate, Zip};
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::model::{AllocId, Prefer, RefusalReason, ReplicaKey, ServiceSpec, Slot, UpdateOrder};
+use dunlin_gossip::model::{AllocId, Epoch, Prefer, RefusalReason, ReplicaKey, ServiceSpec, Slot, UpdateOrder};
+use dunlin_gossip::peak::HALF_LIFE;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::{self as placement, Candidate, PlanInput, PlanLedger, WaitingReplica};
 
 use super::plan::plan;
 use super::preempt::{self, Prospect};
-use super::rules;
 use super::scheduler::Scheduler;
+use super::{backoff, rules};
 use crate::rollout::wave;
 use crate::snapshot::Snapshot;
 use crate::view::{ActiveRefusals, InForce, Ownership};
@@ -59,13 +60,37 @@ pub(crate) struct Round {
     prospects: BTreeMap<usize, Prospect>,
     /// False once this node has taken a replica that the plan gave to another, or left one that the plan gave to it.
     is_as_planned: bool,
+    /// The step of a healthy cluster.
     step: Duration,
+    /// The time that an overloaded node adds to each step.
+    patience: Duration,
+    /// The number of this node's substitute claims that others may not have seen yet.
+    in_flight: usize,
     free_since: Instant,
     isolated_until: Instant,
     now: Instant,
     wall: Wall,
     /// The cost of the plan, in the units of `Outputs::cost`.
     pub(crate) cost: u64,
+}
+
+impl Round {
+    /// When the node at this position may claim, if the ladder began at `since`. An overloaded node first waits for the
+    /// claims of the plan, and then for those of the nodes that have replaced the missing ones at the top.
+    fn turn(&self, position: usize, has_rivals: bool, since: Instant) -> Instant {
+        let patience = if has_rivals && position > 0 { self.patience } else { Duration::ZERO };
+        since + patience + rules::wait(position, self.step + patience)
+    }
+
+    /// True if an overloaded node may make no further substitute claim now.
+    fn is_at_limit(&self, is_first: bool) -> bool {
+        !self.patience.is_zero() && self.in_flight >= backoff::max_in_flight(is_first)
+    }
+
+    /// When to plan a replica again that is due `at`. The patience may fall meanwhile, and its turn come sooner.
+    fn next_look(&self, at: Instant) -> Instant {
+        if self.patience.is_zero() { at } else { at.min(self.now + HALF_LIFE) }
+    }
 }
 
 /// A claim that this node should make now.
@@ -110,15 +135,31 @@ impl Scheduler {
         let Conditions { free_since, has_majority } = conditions;
         self.isolation.wait_for_suspects(cluster.gossip.roster_size(), cluster.gossip.count_suspects(), now);
         let isolated_until = self.isolated_until(cluster, now);
+        let patience = self.backoff.patience(cluster.gossip.spread_lag(now), now);
+        let due = self.skip_assigned(due, patience, now);
         let unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
         let step = rules::step(cluster.gossip.spread_time());
+        let in_flight = self.backoff.count_in_flight(step + patience, now);
         let waiting: Vec<WaitingReplica<'_>> = unowned.iter().map(Unowned::as_waiting).collect();
         let cost = (waiting.len() * cluster.view.count_candidates()) as u64 / 50 + 1;
         let (plan, prospects) = plan(cluster, &self.schedule, &waiting, step, now, wall);
         self.schedule.record_plan(&waiting, &plan, now + step);
         let rest = unowned.into_iter().zip(plan.places).enumerate();
         let nowhere = plan.nowhere;
-        Some(Round { rest, nowhere, prospects, is_as_planned: true, step, free_since, isolated_until, now, wall, cost })
+        Some(Round {
+            rest,
+            nowhere,
+            prospects,
+            is_as_planned: true,
+            step,
+            patience,
+            in_flight,
+            free_since,
+            isolated_until,
+            now,
+            wall,
+            cost,
+        })
     }
 
     /// Returns the next claim to make, and reschedules the replicas that it skips. Call [`Self::record_attempt`] next.
@@ -132,21 +173,30 @@ impl Scheduler {
             let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
             // Each node restarts a ladder when it learns of free room. Nodes after the first position wait longer, in
             // case the first node learns of it late. The home of a replica's data has no rival.
+            let has_home = cluster.view.find_data_home(replica, &unowned.current.service.spec).is_some();
             let delay = match position {
-                Some(0) if cluster.view.find_data_home(replica, &unowned.current.service.spec).is_some() => {
-                    Duration::ZERO
-                }
+                Some(0) if has_home => Duration::ZERO,
                 Some(0) => step,
                 _ => step * 2,
             };
             let since = self.schedule.record_placement(replica, fits_nowhere, delay, now).max(free_since);
-            let next_look = match position.map(|position| since + rules::wait(position, step)) {
+            let is_first = position == Some(0);
+            let has_rivals = !has_home && !matches!(replica.slot, Slot::Node(_));
+            if has_rivals && !is_first && !fits_nowhere {
+                self.schedule.record_assignment(replica, now);
+            }
+            let is_substitute = self.schedule.assigned_at(replica).is_some();
+            let next_look = match position.map(|position| round.turn(position, has_rivals, since)) {
                 Some(at) if at > now => {
-                    round.is_as_planned &= position != Some(0);
-                    Some(at)
+                    round.is_as_planned &= !is_first;
+                    Some(round.next_look(at))
+                }
+                Some(_) if is_substitute && round.is_at_limit(is_first) => {
+                    round.is_as_planned &= !is_first;
+                    Some(now + RETRY)
                 }
                 Some(_) => {
-                    round.is_as_planned &= position == Some(0);
+                    round.is_as_planned &= is_first;
                     let Unowned { current, .. } = &unowned;
                     if !cluster.owned.is_retrying_start(&replica.service, current.revision)
                         && (round.is_as_planned || fits_unplanned(cluster, replica, &current.service.spec))
@@ -167,10 +217,10 @@ impl Scheduler {
                         prospect,
                         patience,
                         free_since,
-                        step,
+                        step + round.patience,
                         now,
                     ) {
-                        Some(at) if at > now => Some(at),
+                        Some(at) if at > now => Some(round.next_look(at)),
                         Some(_) => match preempt::choose_victims(cluster, &unowned.as_waiting(), round.wall) {
                             Some((victims, replaces)) => {
                                 return Some(Attempt {
@@ -191,15 +241,33 @@ impl Scheduler {
         None
     }
 
-    /// Records whether an attempt has led to a claim.
-    pub(crate) fn record_attempt(&mut self, round: &mut Round, attempt: &Attempt, is_claimed: bool) {
-        if is_claimed {
+    /// Records the epoch of the claim that an attempt has led to, or that it has failed.
+    pub(crate) fn record_attempt(&mut self, round: &mut Round, attempt: &Attempt, claimed: Option<Epoch>) {
+        if let Some(epoch) = claimed {
+            if self.schedule.assigned_at(&attempt.replica).is_some() {
+                self.backoff.record_substitute(&attempt.replica, epoch, round.now);
+                round.in_flight += 1;
+            }
             self.schedule.finish_wait(&attempt.replica);
         } else {
             // The plan includes no preemptions, so a failed preemption does not depart from it.
             round.is_as_planned &= !attempt.victims.is_empty();
             self.schedule.reschedule(&attempt.replica, Some(round.now + RETRY));
         }
+    }
+
+    /// Postpones the due replicas that a plan gave to another node less than `patience` ago, and returns the others.
+    /// A new plan would see only some of the claims, and give this node replicas that others have claimed already.
+    fn skip_assigned(&mut self, mut due: Vec<ReplicaKey>, patience: Duration, now: Instant) -> Vec<ReplicaKey> {
+        if patience.is_zero() {
+            return due;
+        }
+        due.retain(|replica| {
+            let until = self.schedule.assigned_at(replica).map(|at| at + patience).filter(|until| *until > now);
+            self.schedule.reschedule(replica, until.map(|until| until.min(now + HALF_LIFE)));
+            until.is_none()
+        });
+        due
     }
 
     /// Selects the due replicas that this node may claim now, in the order in which they choose their nodes.

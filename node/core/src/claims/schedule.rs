@@ -68,6 +68,8 @@ struct Wait {
     preemptors: Ladder,
     /// True if a plan has reserved room for it on this node, which may have kept other replicas out.
     is_expected: bool,
+    /// When a plan last gave it to another node.
+    assigned_at: Option<Instant>,
     /// When the last search for victims took place, if it failed.
     failed_search_at: Option<Instant>,
 }
@@ -129,7 +131,13 @@ impl Schedule {
     /// Begins the wait of a replica that has no owner. One that waits already becomes due.
     pub(super) fn begin_wait(&mut self, replica: &ReplicaKey, now: Instant) {
         let ladder = Ladder::new(now);
-        let wait = Wait { placement: ladder, preemptors: ladder, is_expected: false, failed_search_at: None };
+        let wait = Wait {
+            placement: ladder,
+            preemptors: ladder,
+            is_expected: false,
+            assigned_at: None,
+            failed_search_at: None,
+        };
         self.waiting.add(replica, wait, now);
     }
 
@@ -222,6 +230,18 @@ impl Schedule {
             self.always_planned.insert(replica.clone());
         }
         from
+    }
+
+    /// When a plan last gave a waiting replica to another node.
+    pub(super) fn assigned_at(&self, replica: &ReplicaKey) -> Option<Instant> {
+        self.waiting.get(replica)?.assigned_at
+    }
+
+    /// Records that a plan gave a replica to another node.
+    pub(super) fn record_assignment(&mut self, replica: &ReplicaKey, now: Instant) {
+        if let Some(wait) = self.waiting.get_mut(replica) {
+            wait.assigned_at = Some(now);
+        }
     }
 
     /// Records that a replica fits nowhere, whatever room becomes free. It joins no plan before the next sweep.

@@ -11,6 +11,7 @@ use dunlin_gossip::model::{Allocation, ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
+use super::backoff::Backoff;
 use super::isolation::Isolation;
 use super::schedule::Schedule;
 use super::stand_in::StandIns;
@@ -33,6 +34,7 @@ pub(crate) struct Scheduler {
     pub(super) draining: Draining,
     pub(super) stand_ins: StandIns,
     pub(super) isolation: Isolation,
+    pub(super) backoff: Backoff,
 }
 
 impl Scheduler {
@@ -189,6 +191,11 @@ impl Scheduler {
         {
             self.sweep_after_claims(now);
         }
+    }
+
+    /// Records that another node has made a claim.
+    pub(crate) fn on_rival(&mut self, claim: &Allocation, now: Instant) {
+        self.backoff.on_rival(&claim.replica, claim.epoch, now);
     }
 
     /// Records a member's new state. If this node begins to suspect isolation, returns how long it delays takeovers.

@@ -46,19 +46,8 @@ pub enum CopyCommand {
     PrepareStarts(Vec<Workload>),
     /// Writes to the disk how recent this node's copies of these groups are. The shell reports nothing.
     SaveAges(Vec<GroupId>),
-    /// Has a standby fetch images and look for host paths. The shell reports [`Concern::NoImage`] or its end.
-    Prepare {
-        /// The group.
-        group: GroupId,
-        /// The number of its feed.
-        attempt: u64,
-        /// The standby.
-        to: NodeId,
-        /// The images, each with whether it may be pulled.
-        images: BTreeMap<String, bool>,
-        /// The files, folders and devices that its host must have.
-        paths: BTreeSet<String>,
-    },
+    /// Has a node fetch images and look for host paths. The shell reports [`CopyReport::Prepared`] if it answers.
+    Prepare(Preparation),
     /// Says in each of these old folders where its data went. The shell reports nothing.
     WriteNotes {
         /// The folders and files.
@@ -77,6 +66,34 @@ pub enum CopyCommand {
     },
     /// Saves this for the next boot, even on a full disk, or else deletes the last one. The shell reports nothing.
     SaveHorizon(GrantHorizon),
+}
+
+/// The things that a node needs to run the services of a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Preparation {
+    /// The group.
+    pub group: GroupId,
+    /// The node.
+    pub to: NodeId,
+    /// False if the node may only become the standby. It then fetches nothing while it lacks a path.
+    pub is_standby: bool,
+    /// The images, each with whether it may be pulled.
+    pub images: BTreeMap<String, bool>,
+    /// The images of stopped services. The node fetches them too, but is ready without them.
+    pub optional_images: BTreeMap<String, bool>,
+    /// The files, folders and devices that its host must have.
+    pub paths: BTreeSet<String>,
+}
+
+/// A node's answer to a [`Preparation`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Readiness {
+    /// It has the paths, and these images, each with its architecture. That is empty if the node does not tell.
+    Ready(BTreeMap<String, String>),
+    /// An image is still on its way.
+    Fetching,
+    /// It lacks a path or cannot get an image, as this text says.
+    Lacks(String),
 }
 
 /// The time after which a voter has granted no lease.
@@ -129,6 +146,8 @@ pub enum CopyReport {
         /// The news.
         outcome: FeedOutcome,
     },
+    /// The answer to [`CopyCommand::Prepare`].
+    Prepared(Preparation, Readiness),
     /// True if the standby has begun to save the point from before an update. No later write can get into that.
     SavingBefore(UpdateId, GroupId, bool),
     /// This node has the point from before an update, or will never have it.

@@ -11,8 +11,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, DataOwner, DriverKind, HostAddresses, HostIps, Port, PortHolder, Probe, PublishedPort, ReplicaKey,
-    Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, DataOwner, DriverKind, HealthCheck, HostAddresses, HostIps, ImagePull, Port, PortHolder, Probe,
+    PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -287,8 +287,8 @@ pub enum ProbeOutcome {
     Passed,
     /// The check failed, with a one-line reason.
     Failed(String),
-    /// The check could not be made, because the container engine is down or found no room on a disk, or because
-    /// containers were in a long pause for a copy.
+    /// The check could not be made, because the container engine is down or found no room on a disk, because
+    /// containers were in a long pause for a copy, or because the host was too busy to start the check in time.
     Unknown,
 }
 
@@ -321,9 +321,48 @@ pub enum FetchOutcome {
     Failed(StartFailure),
 }
 
+/// An image's own `HEALTHCHECK`, with the timing that the file gives it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ImageCheck {
+    /// The command and its timing.
+    pub check: HealthCheck,
+    /// The pause between checks during the start period, if it is not the default.
+    pub start_interval: Option<Duration>,
+}
+
+/// The facts about a container that only its host knows.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ContainerFacts {
+    /// Its image's own check.
+    pub image_check: Option<ImageCheck>,
+    /// The number of its writable volumes and folders that had no file before it started.
+    pub empty_mounts: u32,
+    /// The number of the others, if there are empty ones.
+    pub filled_mounts: u32,
+    /// Its TCP ports, if it has empty mounts and runs the server for which its image exposes a port.
+    pub server_ports: Vec<u16>,
+}
+
 /// A report from a driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DriverEvent {
+    /// A start or a `Fetch` waits for a pull. The driver repeats this each second.
+    Pulling {
+        /// As in the command.
+        alloc: AllocId,
+        /// The progress.
+        pull: ImagePull,
+    },
+    /// The facts about a container, unless they are the default. The driver sends them before `Started`, and again soon
+    /// after `Adopted`. An adopted container has no empty mounts.
+    Inspected {
+        /// The allocation.
+        alloc: AllocId,
+        /// The run of the allocation.
+        attempt: u32,
+        /// The facts.
+        facts: Box<ContainerFacts>,
+    },
     /// An allocation has started.
     Started {
         /// The allocation.

@@ -9,6 +9,7 @@ pub mod edits;
 mod event;
 mod input;
 pub mod limits;
+mod move_in;
 mod moves;
 mod notify;
 mod operation;
@@ -22,12 +23,12 @@ mod wait;
 
 pub use copies::{
     Comparison, CopyAtRest, CopyCommand, CopyReport, FeedOutcome, GrantHorizon, OldDataOutcome, OldDataStep,
-    SetAsidePoint, StuckCopy,
+    Preparation, Readiness, SetAsidePoint, StuckCopy,
 };
 pub use driver::{
-    AddressReport, Adopted, ContainerNames, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit,
-    FETCH_PATIENCE, FetchOutcome, HostReport, ImplicitMounts, ProbeOutcome, ProbeRequest, RoutedPort, StartFailure,
-    StartSpec, WrittenData,
+    AddressReport, Adopted, ContainerFacts, ContainerNames, DataOrigin, DriverCommand, DriverEvent,
+    EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome, HostReport, ImageCheck, ImplicitMounts, ProbeOutcome,
+    ProbeRequest, RoutedPort, StartFailure, StartSpec, WrittenData,
 };
 pub(crate) use event::outcome_text;
 pub use event::{
@@ -35,6 +36,7 @@ pub use event::{
     TrustEvent,
 };
 pub use input::{CurrentRecord, FloatingReport, Input, LoadSample, NodeConfig, PathReport, RouteReport};
+pub use move_in::MoveIn;
 pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, SealedCut, Transfer};
 pub use notify::{Delivery, DeliveryError, NotifyCommand, NotifyReport, Reach, Sighting};
 pub use operation::{ATTACHED_LABEL, ContainerImage, Operation, PathKind, PathStatus, ProcessList, RUN_OF_LABEL};

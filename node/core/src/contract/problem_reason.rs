@@ -21,6 +21,16 @@ coded_enum! {
         "hosts-unreachable" => HostsUnreachable,
         /// Another program has removed the firewall rules of a host's container engine.
         "engine-rules-missing" => EngineRulesMissing,
+        /// A host's network predates an upgrade of its engine, and reaches no other host. Drain the node once.
+        "network-outdated" => NetworkOutdated,
+        /// A container lacks its routes into the service network. Restart its service.
+        "container-cut-off" => ContainerCutOff,
+        /// A node's clock is more than five minutes off, so it accepts no writes.
+        "clock-wrong" => ClockWrong,
+        /// A node skips a record that is damaged on its disk, or that made its agent panic.
+        "record-skipped" => RecordSkipped,
+        /// A node cannot open the cluster's Docker sockets for its containers.
+        "sockets-closed" => SocketsClosed,
         /// A machine outside the cluster has a floating address, so no node takes it.
         "address-in-use" => AddressInUse,
         /// No node holds a floating address.
@@ -49,7 +59,7 @@ coded_enum! {
         "unplaced" => Unplaced,
         /// An HTTP route is not served, for example because dunlin lacks one of its middlewares.
         "route-refused" => RouteRefused,
-        /// A ready replica accepts no connection at the port of its route.
+        /// A proxy cannot connect to a ready replica at the port of its route, or the proxy itself has that port.
         "route-unreachable" => RouteUnreachable,
         /// A name has no certificate, because DNS does not lead the CA to the cluster.
         "dns-elsewhere" => DnsElsewhere,
@@ -75,6 +85,16 @@ coded_enum! {
         "node-suspect" => NodeSuspect,
         /// Hosts of one LAN reach each other only through a third host.
         "hosts-relayed" => HostsRelayed,
+        /// A copy of a node, such as a cloned virtual machine, was turned away.
+        "duplicate-node" => DuplicateNode,
+        /// A registry rejects the cluster's login, so nodes cannot pull its private images.
+        "login-rejected" => LoginRejected,
+        /// A node cannot serve DNS to its containers, a resolver sends its queries back, or the pool hides one.
+        "dns-failed" => DnsFailed,
+        /// Access is on, and a node does not serve the API over TLS.
+        "api-closed" => ApiClosed,
+        /// A node cannot renew or replace its own certificate. Peers refuse it once that has expired.
+        "node-certificate-stuck" => NodeCertificateStuck,
         /// Another program listens on a published port, so that port stays closed on its host.
         "port-taken" => PortTaken,
         /// A service publishes port 80 or 443, which HTTP routes need.
@@ -91,7 +111,9 @@ coded_enum! {
         "rolled-back" => RolledBack,
         /// Something blocks a rollout, which has started no replica for two minutes.
         "rollout-stuck" => RolloutStuck,
-        /// Replicas have not become ready within five minutes of their claim.
+        /// A container's first start on empty data has failed or was interrupted within the last day.
+        "first-start-failed" => FirstStartFailed,
+        /// Replicas have not become ready within five minutes, not counting the pull of their image.
         "slow-start" => SlowStart,
         /// Replicas have exited once, and have not been running again for a minute yet.
         "crashed" => Crashed,
@@ -115,6 +137,8 @@ coded_enum! {
         "standby-behind" => StandbyBehind,
         /// Data should fail over by itself, and would not.
         "no-failover" => NoFailover,
+        /// The standby of data has another processor architecture than its home, and no operator has named it.
+        "standby-other-processor" => StandbyOtherProcessor,
         /// A service writes to a host path that has no home, and would start without that data on another host.
         "no-home" => NoHome,
         /// The cluster has backups, and they lack some data.
@@ -129,6 +153,14 @@ coded_enum! {
         "data-set-aside" => DataSetAside,
         /// A service cannot run on the node where a file that it mounts has changed, so it has a copy of its own.
         "file-not-shared" => FileNotShared,
+        /// A node cannot protect a volume from `docker volume prune`.
+        "volume-unprotected" => VolumeUnprotected,
+        /// No other node has taken a copy of a built or pushed image for ten minutes.
+        "image-not-copied" => ImageNotCopied,
+        /// A node cannot remove a container, files or a process that it no longer needs.
+        "cleanup-failed" => CleanupFailed,
+        /// An agent of a later version reports a fault that this version does not know.
+        "agent-fault" => AgentFault,
         /// A notification target does not accept its messages or heartbeats.
         "notify-failed" => NotifyFailed,
         /// Concurrent writes differ, and one of them is not in force.

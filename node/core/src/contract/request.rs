@@ -17,7 +17,7 @@ use dunlin_gossip::wire::RecordId;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::Rejection;
+use super::{MoveIn, Rejection};
 use crate::contract::edits::{AccessEdit, BackupEdit, HttpEdit};
 use crate::contract::secrets::SecretKey;
 
@@ -354,6 +354,8 @@ pub enum Request {
         /// The volume, or the file's path on its node.
         volume: VolumeName,
     },
+    /// Records that a project moves in from Docker Compose on this node's host. Its deploy follows.
+    MoveIn(MoveIn),
     /// Moves the service network to another range. Containers and services get new addresses.
     SetNetworkPool {
         /// The range for both pools.

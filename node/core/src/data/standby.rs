@@ -6,6 +6,7 @@
 mod feed;
 pub(crate) mod old_data;
 mod plan;
+mod readiness;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -140,7 +141,7 @@ impl Protector {
     }
 
     /// Records a report of the shell. [`Self::update`] acts on it.
-    pub(crate) fn on_report(&mut self, report: CopyReport, now: Instant) {
+    pub(crate) fn on_report(&mut self, view: &View, report: CopyReport, now: Instant) {
         let is_news = match report {
             CopyReport::OldData(id, outcome) => {
                 self.old_data.on_report(id, outcome);
@@ -160,6 +161,11 @@ impl Protector {
                 true
             }
             CopyReport::Retired(group, result) => self.old_data.on_retired(group, result),
+            CopyReport::Prepared(request, readiness) => {
+                let Some(feed) = self.feeds.get_mut(&request.group) else { return };
+                feed.on_prepared(view, &request, readiness, now);
+                true
+            }
             CopyReport::Feed { group, attempt, outcome } => {
                 let Some(feed) = self.feeds.get_mut(&group).filter(|feed| feed.is_running(attempt)) else { return };
                 if let FeedOutcome::Excluded(volume, why) = &outcome {

@@ -134,7 +134,7 @@ fn is_failing(view: &View, key: &ServiceKey, current: &InForce, wall: Wall) -> b
     let mut replicas = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision);
     let is_working = replicas.any(|(.., it)| {
         it.phase == Phase::Exited
-            || (it.ready && it.last_exit.as_ref().is_none_or(|exit| exit.at.plus(STEADY_RUN) <= wall))
+            || (it.is_updated() && it.last_exit.as_ref().is_none_or(|exit| exit.at.plus(STEADY_RUN) <= wall))
     });
     let should_run = mode.cron().is_none() && mode.count() != Some(0) && view.stop_of(key).is_none();
     should_run && !is_working && !view.finished(key).any(|end| end.succeeded)

@@ -163,6 +163,9 @@ impl Node {
         }
         self.scheduler.on_allocation(&self.view, before, after, now);
         let replica = alloc.replica.clone();
+        if before.is_none() {
+            self.scheduler.on_rival(alloc, now);
+        }
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.mark(&replica.service);
         }
@@ -264,6 +267,7 @@ impl Node {
         header.flaps = self.config.header.flaps;
         header.network_faults = self.config.header.network_faults.clone();
         header.faults = self.config.header.faults.clone();
+        header.agent_faults = self.config.header.agent_faults.clone();
         header.taken_ports = self.config.header.taken_ports.clone();
         header.failing_routes = self.config.header.failing_routes.clone();
         header.floating = self.config.header.floating.clone();

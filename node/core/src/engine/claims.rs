@@ -68,13 +68,14 @@ impl Node {
             let claim = NewClaim { replica: &attempt.replica, current: &attempt.current, replaces: &attempt.replaces };
             // The lease comes first, so that nothing is preempted for a replica that may not start.
             let has_lease = self.acquire_lease(claim.replica, claim.current.service.spec.prefer, now);
-            let is_claimed = has_lease && self.claim(claim, now, wall).is_some();
-            if is_claimed {
+            let claimed = if has_lease { self.claim(claim, now, wall) } else { None };
+            let epoch = claimed.and_then(|id| self.owned.map.get(&id)).map(|own| own.record.epoch);
+            if claimed.is_some() {
                 for id in &attempt.victims {
                     self.preempt_allocation(*id, claim.replica, now, wall, out);
                 }
             }
-            self.scheduler.record_attempt(&mut round, &attempt, is_claimed);
+            self.scheduler.record_attempt(&mut round, &attempt, epoch);
         }
     }
 

@@ -1,8 +1,9 @@
 //! Runs the work that is due and computes the next deadline.
 //!
-//! An idle node wakes up for its health checks. Such a call serves only the node's own allocations and skips all other
-//! work. Nearly all other work has a deadline, and [`Node::is_idle`] checks for the work that has none. Debug builds
-//! run the skipped work anyway and assert that it has no effect, so every test and simulated run checks this shortcut.
+//! An idle node wakes up for its health checks and usage samples. Such a call serves only the node's own allocations
+//! and skips all other work. Nearly all other work has a deadline, and [`Node::is_idle`] checks for the work that has
+//! none. Debug builds run the skipped work anyway and assert that it has no effect, so every test and simulated run
+//! checks this shortcut.
 
 use dunlin_gossip::time::{Instant, Wall};
 

@@ -6,6 +6,7 @@
 mod data_loss;
 pub(crate) mod data_move;
 pub(crate) mod host_paths;
+pub(crate) mod images;
 pub(crate) mod journals;
 pub(crate) mod misses;
 mod plan;

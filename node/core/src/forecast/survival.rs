@@ -149,6 +149,11 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
                 why: format!("{name} has no ready replica even now"),
                 remedy: format!("dunlin explain {name}.1"),
             })
+        } else if is_interrupted && view.of_service(key).any(|(.., alloc)| alloc.is_in_first_start()) {
+            Some(Risk {
+                why: format!("{name} is in its first start, so its data would stay half made"),
+                remedy: "dunlin whatif --lose-any --wait".to_string(),
+            })
         } else if let Some((_, why)) = refusals.iter().find(|((service, _), _)| *service == key) {
             Some(Risk { why: why.clone(), remedy: "dunlin route ls".to_string() })
         } else {

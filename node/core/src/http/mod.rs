@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `routes` | joins the routes of all services: the owner of each name, shared middlewares, the check of a deploy |
 //! | `bypasses` | the warnings about ways around a guard |
+//! | [`guesses`] | the port of a route that names none |
 //! | [`upstreams`] | the port of each replica, and the routes in the network's map |
 //! | [`needs`] | the certificate that each name needs |
 //! | [`orders`] | the work that is due on certificates, within the CA's limits |
@@ -13,6 +14,7 @@
 
 mod bypasses;
 pub mod edits;
+pub mod guesses;
 pub mod needs;
 pub mod orders;
 pub(crate) mod routes;

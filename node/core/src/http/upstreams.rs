@@ -5,18 +5,19 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Protocol, Reach, RevisionId, RoutePorts, Service, ServiceKey, ServiceSpec, StackName,
+    AllocId, Allocation, NodeHeader, Protocol, Reach, RevisionId, RoutePorts, Service, ServiceKey, ServiceSpec,
+    StackName,
 };
-use dunlin_network::http::{HTTP, HttpMap, MappedRoute, Upstream};
+use dunlin_network::http::{HTTP, HTTPS, HttpMap, MappedRoute, Upstream};
 use dunlin_routes::{AddressRange, Declared, HostName, PathMatch, Route};
 
+use super::guesses::list_exposed;
 use super::routes::{ClusterRoute, declared, is_enabled, redirect_to_page, resolve};
-use crate::docker::EXPOSE_LABEL;
-use crate::network::open_ports::runs;
+use crate::network::open_ports::{listener, runs};
 use crate::view::View;
 use crate::view::headers::header_of;
 
@@ -25,8 +26,9 @@ pub(crate) fn build_map(view: &View) -> HttpMap {
     let mut routes = Vec::new();
     for joined in resolve(view).into_iter().filter(ClusterRoute::has_requests) {
         let auth_servers = joined.auth_servers.into_iter().map(|(origin, server)| {
-            let upstream = find_upstream(view, server, |_, alloc| {
-                translate_port(alloc, &find_revision(view, alloc)?.spec, origin.port)
+            let upstream = find_upstream(view, server, |node, alloc| {
+                let port = translate_port(alloc, &find_revision(view, alloc)?.spec, origin.port);
+                port.filter(|port| !leads_to_proxy(view, node, alloc, *port))
             });
             (origin, upstream)
         });
@@ -72,9 +74,15 @@ impl<'a> PortFinder<'a> {
         find_upstream(self.view, service, |node, alloc| self.find_port(node, alloc, route))
     }
 
+    fn find_port(&mut self, node: NodeId, alloc: &Allocation, route: &Route) -> Option<u16> {
+        self.find_wanted_port(node, alloc, route).filter(|port| !leads_to_proxy(self.view, node, alloc, *port))
+    }
+
+    /// The port at which a replica would get a route's requests, even if the proxy itself has that port.
+    ///
     /// A replica of another revision serves a route only if that revision has it too, and keeps its own port. The
     /// deploy that publishes a service, or drops a guard, may be the one that gives the application a login.
-    fn find_port(&mut self, node: NodeId, alloc: &Allocation, route: &Route) -> Option<u16> {
+    pub(crate) fn find_wanted_port(&mut self, node: NodeId, alloc: &Allocation, route: &Route) -> Option<u16> {
         let view = self.view;
         let service = &alloc.replica.service;
         let spec = &find_revision(view, alloc)?.spec;
@@ -126,11 +134,25 @@ fn translate_port(alloc: &Allocation, spec: &ServiceSpec, inner: u16) -> Option<
     }
 }
 
+/// True if a port of a replica's host is one of the proxy's, and no program of the host has taken it from the proxy.
+fn leads_to_proxy(view: &View, node: NodeId, alloc: &Allocation, number: u16) -> bool {
+    let Some(port) = [HTTP, HTTPS].into_iter().find(|port| port.number == number) else { return false };
+    let Some(header) = header_of(view, node).filter(|header| header.ingress.is_some()) else { return false };
+    let address = find_pool_address(header).map_or(header.service_address, IpAddr::V4);
+    alloc.address.is_none()
+        && alloc.ports.iter().all(|bound| bound.port() != port)
+        && !header.taken_ports.iter().any(|taken| taken.port == port && listener(taken).covers(address))
+}
+
+/// The address at which the proxies reach the programs of a host in the service network.
+fn find_pool_address(header: &NodeHeader) -> Option<Ipv4Addr> {
+    Some(dunlin_network::gateway(header.network.as_ref()?.subnets.first()?.subnet))
+}
+
 /// The route's own port, else one of `expose`, else one of `ports` or of the image, else 80. The lowest port is the
 /// lowest of all three lists. Returns `None` while the replica's node is still reading the image.
 fn choose_port(view: &View, node: NodeId, alloc: &Allocation, spec: &ServiceSpec, route: &Route) -> Option<u16> {
-    let exposed = spec.labels.get(EXPOSE_LABEL).into_iter().flat_map(|list| list.split(','));
-    let exposed: Vec<u16> = exposed.filter_map(|port| port.strip_suffix("/tcp")?.parse().ok()).collect();
+    let exposed = list_exposed(spec);
     if !route.takes_lowest_port
         && let Some(port) = route.choose_port(&exposed)
     {
@@ -194,7 +216,6 @@ pub struct OwnReplica {
 pub fn list_own_replicas(view: &View) -> Vec<OwnReplica> {
     let me = view.me();
     let Some((known, header)) = view.nodes().get(&me).zip(header_of(view, me)) else { return Vec::new() };
-    let subnet = header.network.iter().flat_map(|network| &network.subnets).next();
     let mut finder = PortFinder::new(view);
     let replicas = known.allocations.iter().filter(|(_, alloc)| runs(alloc)).filter_map(|(id, alloc)| {
         let service = &alloc.replica.service;
@@ -203,7 +224,7 @@ pub fn list_own_replicas(view: &View) -> Vec<OwnReplica> {
         enabled.peek()?;
         let served = enabled.filter(|it| alloc.ready && it.refusal.is_none());
         let workload = &view.services().get(service)?.service.spec.workload;
-        let on_host = subnet.filter(|_| workload.is_on_host_network()).map(|it| dunlin_network::gateway(it.subnet));
+        let on_host = find_pool_address(header).filter(|_| workload.is_on_host_network());
         Some(OwnReplica {
             alloc: *id,
             restarts: alloc.restarts,

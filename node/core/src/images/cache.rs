@@ -39,6 +39,22 @@ fn has_several_replicas<'a>(modes: impl Iterator<Item = &'a Mode>) -> bool {
     modes.map(replicas).fold(0, u32::saturating_add) > 1
 }
 
+/// True if a node is up, and uses the same variant of an image as this node.
+fn is_alike(view: &View, node: NodeId) -> bool {
+    let platform_of = |node: NodeId| Some(&view.nodes().get(&node)?.header.as_deref()?.platform);
+    // Hosts that all report `arm` may need different variants of an image.
+    let platform = platform_of(view.me()).filter(|platform| platform.arch != "arm");
+    view.is_up(node) && platform.is_some() && platform_of(node) == platform
+}
+
+/// True if a node runs a ready replica of the image with this digest.
+fn has_ready_replica(view: &View, node: NodeId, digest: &str) -> bool {
+    view.services().iter().any(|(key, current)| {
+        pinned_image(&current.service).is_some_and(|(_, pinned)| pinned == digest)
+            && view.of_service(key).any(|(at, _, it)| at == node && it.ready && it.revision == current.revision)
+    })
+}
+
 /// From which nodes this node gets a registry's image.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CachePlan {
@@ -52,19 +68,36 @@ impl CachePlan {
     /// Plans how this node gets the image with this digest.
     #[must_use]
     pub fn new(view: &View, digest: &str) -> Self {
+        let mut plan = Self::without_homes(view, digest);
+        // A home needs the image before its standby does, and may have had it for long.
+        let mut homes = BTreeSet::new();
+        for group in view.data_groups().values().filter(|it| view.is_at_home(it) && is_alike(view, it.home)) {
+            let images = view.images_of(&view.data_set(group.home, group.members.keys()));
+            if images.keys().any(|image| split(image).is_some_and(|(_, pinned)| pinned == digest)) {
+                homes.insert(group.home);
+            }
+        }
+
+        // All other nodes ask the homes, so a home asks no node that may wait for one.
+        let mut first: Vec<NodeId> = homes.iter().copied().collect();
+        first.sort_by_cached_key(|node| stored::rank(*node, digest));
+        first = first.into_iter().take_while(|node| *node != view.me()).take(MAX_PULLERS).collect();
+        let is_home = homes.contains(&view.me());
+        plan.pullers.retain(|node| !first.contains(node) && (!is_home || has_ready_replica(view, *node, digest)));
+        plan.pullers.splice(..0, first);
+        plan
+    }
+
+    fn without_homes(view: &View, digest: &str) -> Self {
         let uses_image = |service: &Service| pinned_image(service).is_some_and(|(_, pinned)| pinned == digest);
         let users: Vec<_> = view.services().iter().filter(|(_, current)| uses_image(&current.service)).collect();
-        let platform_of = |node: NodeId| Some(&view.nodes().get(&node)?.header.as_deref()?.platform);
-        // Hosts that all report `arm` may need different variants of an image.
-        let platform = platform_of(view.me()).filter(|platform| platform.arch != "arm");
-        let is_alike = |node: NodeId| view.is_up(node) && platform.is_some() && platform_of(node) == platform;
         if !has_several_replicas(users.iter().map(|(_, current)| &current.service.mode)) {
             // A node with a ready replica has the image, so it waits for no other.
             let mut pullers = Vec::new();
             for (key, current) in users {
                 let ready =
                     view.of_service(key).filter(|(.., alloc)| alloc.ready && alloc.revision == current.revision);
-                pullers.extend(ready.map(|(node, ..)| node).filter(|node| *node != view.me() && is_alike(*node)));
+                pullers.extend(ready.map(|(node, ..)| node).filter(|node| *node != view.me() && is_alike(view, *node)));
             }
             return Self { pullers, receivers: Vec::new() };
         }
@@ -82,8 +115,8 @@ impl CachePlan {
             let live = view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live());
             receivers.extend(live.map(|(node, _, _)| node));
         }
-        eligible.retain(|node| is_alike(*node));
-        receivers.retain(|node| is_alike(*node));
+        eligible.retain(|node| is_alike(view, *node));
+        receivers.retain(|node| is_alike(view, *node));
         Self::among(view.me(), digest, eligible, receivers)
     }
 

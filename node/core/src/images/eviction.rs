@@ -89,14 +89,6 @@ impl Pressure {
             Self::None
         }
     }
-
-    /// True if an engine under this pressure keeps an image with this need. An image of the stores goes earlier than
-    /// one of a registry, which may have deleted it.
-    #[must_use]
-    pub fn spares_in_engine(self, image: &str, need: Need) -> bool {
-        let least = if StoredImage::parse(image).is_some() { Self::Low } else { Self::Critical };
-        self < least || need > Need::OldRollback
-    }
 }
 
 /// An image in a node's store.
@@ -189,16 +181,6 @@ mod tests {
     #[test]
     fn older_build_that_arrives_later_supersedes_nothing() {
         assert_eq!(evictions(&[("web:2", 2, false, None), ("web:1", 0, false, Some(Need::Current))]), []);
-    }
-
-    #[test]
-    fn engine_gives_up_old_builds_before_old_images_of_a_registry() {
-        let spared = |image, need| {
-            [Pressure::None, Pressure::Low, Pressure::Critical].map(|pressure| pressure.spares_in_engine(image, need))
-        };
-        assert_eq!(spared("dunlin.invalid/web:1@sha256:00", Need::OldRollback), [true, false, false]);
-        assert_eq!(spared("redis:7@sha256:00", Need::OldRollback), [true, true, false]);
-        assert_eq!(spared("dunlin.invalid/web:1@sha256:00", Need::LastRollback), [true; 3]);
     }
 
     #[test]

@@ -8,12 +8,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Mode, ReplicaKey, ServiceSpec};
+use dunlin_gossip::model::{Image, Mode, ReplicaKey, ServiceSpec};
 use dunlin_placement::rank::{rank, replica_hash};
 use dunlin_placement::{Candidate, K, WaitingReplica, misfit};
 
 use super::Reference;
-use super::eviction::{Need, Pressure};
+use super::stored::StoredImage;
 use crate::view::View;
 
 /// The images that a node has no use for, unless it takes a replica over.
@@ -25,28 +25,42 @@ pub struct Spares {
     pub wanted: Vec<String>,
 }
 
+/// True if a node can get an image by itself. A stored one comes from other nodes, whatever its `pull_policy`.
+pub(crate) fn can_fetch(image: &Image) -> bool {
+    image.may_pull() || StoredImage::parse(&image.image).is_some()
+}
+
 impl Spares {
     /// Lists the spare images of the view's own node. The image of a service with data is none: its standby needs it.
     #[must_use]
     pub fn new(view: &View) -> Self {
         let candidates = view.candidates();
         let mut places: BTreeMap<&String, usize> = BTreeMap::new();
-        let mut used = BTreeSet::new();
+        // The images that this node gets anyway.
+        let mut own = BTreeSet::new();
         for group in view.data_groups().values().filter(|group| group.standby == Some(view.me())) {
-            used.extend(view.images_of(&view.data_set(group.home, group.members.keys())).into_keys());
+            own.extend(view.images_of(&view.data_set(group.home, group.members.keys())).into_keys());
         }
+        let mut used = own.clone();
         for (key, current) in view.services() {
             let spec = &current.service.spec;
             let Some(container) = spec.workload.image() else { continue };
             let is_spare = matches!(current.service.mode, Mode::Replicated(_))
-                && container.may_pull()
+                && can_fetch(container)
                 && Reference::parse(&container.image).digest.is_some()
                 && view.ties(key, spec).is_empty()
                 && view.of_service(key).all(|(node, ..)| node != view.me());
             let earlier = view.kept(key).filter_map(|(_, kept)| Some(&kept.service.spec.workload.image()?.image));
             if !is_spare {
+                if view.of_service(key).any(|(node, _, alloc)| node == view.me() && alloc.phase.is_live()) {
+                    own.insert(container.image.clone());
+                }
                 used.extend(earlier.chain([&container.image]).cloned());
                 continue;
+            }
+            // No other node runs the image of a stopped service, so this node may have its last copy.
+            if view.of_service(key).all(|(.., alloc)| !alloc.phase.is_live()) {
+                used.insert(container.image.clone());
             }
             for image in earlier {
                 places.entry(image).or_insert(K);
@@ -58,24 +72,15 @@ impl Spares {
                 }
             }
         }
-        places.retain(|image, _| !used.contains(*image));
         let mut wanted: Vec<(usize, &String)> = places.iter().map(|(image, place)| (*place, *image)).collect();
-        wanted.retain(|(place, _)| *place < K);
+        // A job or a service with data that shares an image may never come to this node.
+        wanted.retain(|(place, image)| *place < K && !own.contains(*image));
         wanted.sort_unstable();
+        places.retain(|image, _| !used.contains(*image));
         Self {
             wanted: wanted.into_iter().map(|(_, image)| image.clone()).collect(),
             unused: places.into_keys().cloned().collect(),
         }
-    }
-}
-
-/// True if an engine keeps an image for which its node has no use now. A node that has run the image may have its last
-/// copy, so it keeps that for a rollback. `was_only_fetched` is true if the node knows that it never did.
-#[must_use]
-pub fn keeps_unused(need: Need, pressure: Pressure, was_only_fetched: bool) -> bool {
-    match need {
-        Need::Current => pressure == Pressure::None,
-        Need::LastRollback | Need::OldRollback => !was_only_fetched,
     }
 }
 

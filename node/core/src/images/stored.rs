@@ -19,7 +19,8 @@ use crate::contract::ImageRejection;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 
-const HOST: &str = "dunlin.invalid/";
+/// The beginning of every reference to a stored image.
+pub const HOST: &str = "dunlin.invalid/";
 /// The longest name. Engines allow 255 characters with the host, and 128 for a tag.
 const MAX_NAME: usize = 200;
 /// The largest read-only file or folder that is shipped through the stores. Each start of a replica writes a copy.
@@ -305,7 +306,7 @@ mod tests {
 
     #[test]
     fn image_counts_as_built_unless_a_registry_has_it_or_had_its_name() {
-        let failed = |is_absent| Some(Resolved::Failed { reason: String::new(), is_absent });
+        let failed = |is_absent| Some(Resolved::Failed { reason: String::new(), is_absent, is_login_rejected: false });
         let facts = StoreFacts { pinned_names: ["redis:7".to_string()].into(), ..StoreFacts::default() };
         assert!(!facts.counts_as_built("web", &[failed(true), Some(Resolved::Digest("sha256:00".into()))]));
         assert!(facts.counts_as_built("web", &[failed(false)]));

@@ -71,7 +71,8 @@ fn unreachable_registry_keeps_the_revision() {
 
 #[test]
 fn warning_has_the_reason_of_the_registry() {
-    let failed = || Some(Resolved::Failed { reason: "too many requests".into(), is_absent: false });
+    let failed =
+        || Some(Resolved::Failed { reason: "too many requests".into(), is_absent: false, is_login_rejected: false });
     let (image, warnings) = pin(&running(Some("web:1@sha256:01")), "web:1", None, failed());
     assert_eq!(image, "web:1@sha256:01");
     assert_eq!(warnings, ["no registry answers for web:1; the digest of the last deploy stays (too many requests)"]);
@@ -108,10 +109,34 @@ fn image_without_registry_is_reported_only_at_its_first_deploy() {
 
 #[test]
 fn failed_lookup_is_reported_at_every_deploy() {
-    let failed = Resolved::Failed { reason: "denied".into(), is_absent: true };
+    let failed = Resolved::Failed { reason: "denied".into(), is_absent: true, is_login_rejected: false };
     for answer in [Some(failed), None] {
         assert_eq!(pin(&running(Some("web:1")), "web:1", None, answer).1.len(), 1);
     }
+}
+
+#[test]
+fn policy_always_fails_only_if_the_registry_refuses() {
+    let is_refused = |image, policy, is_absent, is_login_rejected| {
+        let pinning = running(image);
+        let services = BTreeMap::from([(name("web"), service("web:1"))]);
+        let policies = BTreeMap::from([(name("web"), policy)]);
+        let failed = Resolved::Failed { reason: String::new(), is_absent, is_login_rejected };
+        let answers = pinning.lookups(&services, &policies).into_iter().map(|it| (it, failed.clone())).collect();
+        pinning.check_refusals(&services, &policies, &answers).is_err()
+    };
+    let pinned = Some("web:1@sha256:01");
+    assert!(is_refused(None, PullPolicy::Always, false, true));
+    assert!(is_refused(pinned, PullPolicy::Always, true, false));
+    assert!(!is_refused(pinned, PullPolicy::Always, false, false), "the registry is unreachable");
+    assert!(!is_refused(Some("web:1"), PullPolicy::Always, true, false), "no registry ever had the image");
+    assert!(!is_refused(pinned, PullPolicy::EverySeconds(0), false, true));
+}
+
+#[test]
+fn answer_of_a_node_of_0_4_0_is_readable() {
+    let answer: Resolved = serde_json::from_str(r#"{"failed":{"reason":"a","is_absent":true}}"#).expect("an answer");
+    assert_eq!(answer, Resolved::Failed { reason: "a".into(), is_absent: true, is_login_rejected: false });
 }
 
 #[test]

@@ -14,8 +14,9 @@ use dunlin_network::http::{HTTP, HTTPS};
 use dunlin_placement::ports::{cluster_ports_constraint, is_cluster_port};
 use dunlin_routes::Declared;
 
-use crate::http::routes;
+use crate::http::{guesses, routes};
 use crate::network::Namespace;
+use crate::port_variable;
 use crate::view::View;
 
 /// True if other nodes can open ports for a service.
@@ -38,14 +39,17 @@ pub fn can_have_forwarded_ports(service: &Service) -> bool {
         || workload.is_on_host_network() && workload.image().is_some() && service.mode.job().is_none()
 }
 
-/// Makes cluster ports of the ports that name floating addresses, ranks all cluster ports, and records shared host
-/// names. `services` are all services that the stack has after the deploy. A second call changes nothing.
+/// Makes cluster ports of the ports that name floating addresses, ranks all cluster ports, records shared host
+/// names, and keeps earlier choices about ports. `services` are all services that the stack has after the deploy. A
+/// second call changes nothing.
 pub fn resolve(view: &View, stack: &StackName, services: &mut BTreeMap<ServiceName, Service>) {
     for service in services.values_mut().filter(|service| can_have_cluster_ports(service)) {
         add_floating_ports(view, &mut service.spec);
     }
     rank_forwarded_ports(view, stack, services);
     routes::record_shared_names(view, stack, services);
+    guesses::record(view, stack, services);
+    port_variable::keep_choices(view, stack, services);
     if services.values().all(|service| service.spec.cluster_ports.is_empty()) {
         return;
     }

@@ -48,6 +48,7 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
         map.behind_nat.extend(floating::candidate_behind_nat(view, *address, options).map(|_| *address));
     }
     map.ownership = floating::ownership(view);
+    map.bindings = list_own_bindings(view);
     if !map.ports.is_empty() {
         let own = headers().flat_map(|(node, header)| own_ports(header).map(move |port| (node, port)));
         let bound = own.chain(services.flat_map(|key| bound_ports(view, key)));
@@ -182,6 +183,17 @@ fn bound_ports<'a>(view: &'a View, key: &'a ServiceKey) -> impl Iterator<Item = 
     holding.flat_map(|(node, _, alloc)| {
         alloc.ports.iter().filter(|port| !alloc.is_routed(port)).map(move |port| (node, port.port()))
     })
+}
+
+/// The ports that the engine has bound for this node's containers in the service network, with their inner numbers.
+fn list_own_bindings(view: &View) -> BTreeMap<Port, u16> {
+    let mut bindings = BTreeMap::new();
+    let own = view.nodes().get(&view.me()).into_iter().flat_map(|known| known.allocations.values());
+    for alloc in own.filter(|alloc| alloc.holds_resources() && alloc.address.is_some()) {
+        let bound = alloc.ports.iter().filter(|port| !alloc.is_routed(port));
+        bindings.extend(bound.map(|port| (port.port(), port.inner)));
+    }
+    bindings
 }
 
 /// The UDP ports of a node's agent, tunnel, relay and VXLAN device.

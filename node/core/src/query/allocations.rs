@@ -13,7 +13,7 @@ use dunlin_gossip::wire::RecordId;
 use super::behind::{refused_update, waits_for_old};
 use super::miss::{self, Leaving, all_reasons};
 use super::waves::{claimable_reason, why_not_updated};
-use super::{AllocationRow, ExitRow, ports, unclaimed};
+use super::{AllocationRow, ExitRow, ExtendedAllocationRow, ports, startup, unclaimed};
 use crate::allocation::ending::exit_code_in;
 use crate::allocation::learn::is_learnable;
 use crate::contract::WaitReason;
@@ -25,14 +25,20 @@ use crate::{forecast, images};
 /// All allocations, and the replicas that wait for one, in the order of their names.
 #[must_use]
 pub fn allocations(node: &Node) -> Vec<AllocationRow> {
+    extended_allocations(node).into_iter().map(|row| row.base).collect()
+}
+
+/// The rows of [`allocations`] with all their fields.
+#[must_use]
+pub fn extended_allocations(node: &Node) -> Vec<ExtendedAllocationRow> {
     let view = node.view();
     let claims = view.nodes().iter().flat_map(|(at, known)| known.allocations.iter().map(|(id, a)| (*at, *id, &**a)));
     allocation_rows(node, claims, view.services().iter())
 }
 
-/// The rows of [`allocations`] that belong to one service. The cost does not grow with other services.
+/// The rows of [`extended_allocations`] that belong to one service. The cost does not grow with other services.
 #[must_use]
-pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<AllocationRow> {
+pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<ExtendedAllocationRow> {
     let view = node.view();
     allocation_rows(node, view.of_service(service), view.services().get(service).map(|current| (service, current)))
 }
@@ -41,8 +47,8 @@ fn allocation_rows<'a>(
     node: &Node,
     claims: impl Iterator<Item = (NodeId, AllocId, &'a Allocation)>,
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
-) -> Vec<AllocationRow> {
-    let mut rows: Vec<(ReplicaKey, AllocationRow)> = Vec::new();
+) -> Vec<ExtendedAllocationRow> {
+    let mut rows: Vec<(ReplicaKey, ExtendedAllocationRow)> = Vec::new();
     let mut leaving = miss::leaving(node, None);
     for (at, id, alloc) in claims {
         rows.push((alloc.replica.clone(), allocation_row(node, at, id, alloc, leaving.remove(&(at, id)))));
@@ -55,16 +61,19 @@ fn allocation_rows<'a>(
 }
 
 /// Sorts rows by replica, then by epoch.
-fn sort_rows(mut rows: Vec<(ReplicaKey, AllocationRow)>) -> Vec<AllocationRow> {
-    rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
+fn sort_rows(mut rows: Vec<(ReplicaKey, ExtendedAllocationRow)>) -> Vec<ExtendedAllocationRow> {
+    rows.sort_by(|a, b| (&a.0, a.1.base.epoch).cmp(&(&b.0, b.1.base.epoch)));
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
 /// The rows of a job's finished slots whose allocations are gone.
-pub(super) fn finished_rows(node: &Node, key: &ServiceKey) -> impl Iterator<Item = (ReplicaKey, AllocationRow)> {
+pub(super) fn finished_rows(
+    node: &Node,
+    key: &ServiceKey,
+) -> impl Iterator<Item = (ReplicaKey, ExtendedAllocationRow)> {
     let view = node.view();
     let ends = view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
-    ends.map(|end| (end.replica.clone(), finished_row(node, end)))
+    ends.map(|end| (end.replica.clone(), finished_row(node, end).into()))
 }
 
 /// A replica that has no node.
@@ -101,7 +110,16 @@ pub(super) fn allocation_row(
     id: AllocId,
     alloc: &Allocation,
     leaves: Option<Leaving>,
-) -> AllocationRow {
+) -> ExtendedAllocationRow {
+    let view = node.view();
+    let base = base_row(node, at, id, alloc, leaves);
+    if !view.is_up(at) || base.ended_ms.is_some() || matches!(alloc.phase, Phase::Stopping | Phase::Exited) {
+        return base.into();
+    }
+    startup::extend(view, base, alloc, || image_of(&view.wanted(&alloc.replica)?.service))
+}
+
+fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Option<Leaving>) -> AllocationRow {
     let view = node.view();
     let own = node.owned.map.get(&id).map(|own| own.record.clone());
     let record = own.or_else(|| {
@@ -219,8 +237,8 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
     }
 }
 
-pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Waiting) -> AllocationRow {
-    AllocationRow {
+pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Waiting) -> ExtendedAllocationRow {
+    ExtendedAllocationRow::from(AllocationRow {
         id: String::new(),
         replica: replica_text(node.view(), replica),
         service: replica.service.to_string(),
@@ -246,5 +264,5 @@ pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Wa
         exit_code: None,
         reason: Some(reason.code().into()),
         detail: reason.to_string(),
-    }
+    })
 }

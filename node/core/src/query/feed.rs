@@ -19,7 +19,9 @@ use serde::Serialize;
 pub use tables::{Rows, RowsByTopic, Tables, Topic};
 
 use super::allocations::{allocation_row, finished_rows, waiting_replicas, waiting_row};
-use super::{AllocationRow, ProblemRow, count_replicas, miss, node_row, problems, rollouts, service_row, stack_row};
+use super::{
+    ExtendedAllocationRow, ProblemRow, count_replicas, miss, node_row, problems, rollouts, service_row, stack_row,
+};
 use crate::engine::Node;
 use crate::journal::Touched;
 
@@ -36,6 +38,8 @@ enum Subject {
     Conflicts,
     /// The problems of the hosts' networks. Each can depend on the headers of several nodes.
     Networks,
+    /// The problems that agents report. One can sum the headers of several nodes, and depend on a login.
+    Agents,
     /// The problems of cluster ports. They depend on all headers and specifications.
     Ports,
     /// The problems of floating addresses, which depend on the headers of all nodes.
@@ -98,6 +102,7 @@ impl Feed {
         self.stale.extend(touched.services.into_iter().map(Subject::Service));
         if touched.registers {
             self.stale.extend([Subject::Conflicts, Subject::Data, Subject::Targets, Subject::Routes, Subject::Backups]);
+            self.stale.insert(Subject::Agents);
         }
         self.stale.extend((touched.registers || !touched.redefined.is_empty()).then_some(Subject::Ports));
         for service in &touched.redefined {
@@ -157,6 +162,7 @@ impl Feed {
         self.stale_allocations
             .extend(known.iter().flat_map(|known| known.allocations.keys()).map(|alloc| (id, *alloc)));
         self.stale.extend([Subject::Node(id), Subject::Addresses, Subject::Ports, Subject::Networks, Subject::Data]);
+        self.stale.insert(Subject::Agents);
     }
 
     fn mark_service(&mut self, node: &Node, service: &ServiceKey) {
@@ -174,6 +180,7 @@ impl Feed {
                 Subject::Service(service) => self.refresh_service(node, service, wall),
                 Subject::Stack(stack) => self.stack_entries(node, stack),
                 Subject::Conflicts => problems::of_conflicts(node).into_iter().map(problem_entry).collect(),
+                Subject::Agents => problems::agents::of_agents(node).into_iter().map(problem_entry).collect(),
                 Subject::Ports => super::port_problems(node).into_iter().map(problem_entry).collect(),
                 Subject::Addresses => {
                     problems::addresses::of_addresses(node.view()).into_iter().map(problem_entry).collect()
@@ -236,9 +243,9 @@ impl Feed {
         let name = &service.service;
         let mut entries = Vec::from([entry(Topic::Services, name, &service), entry(Topic::Rollouts, name, &rollout)]);
         entries.extend(problems.into_iter().map(problem_entry));
-        entries.extend(finished_rows(node, key).map(|(_, row)| entry(Topic::Allocations, &row.id, &row)));
+        entries.extend(finished_rows(node, key).map(|(_, row)| entry(Topic::Allocations, &row.base.id, &row)));
         let waiting = waiting.iter().map(|waiting| waiting_row(node, waiting));
-        entries.extend(waiting.map(|row| entry(Topic::Allocations, &row.replica, &row)));
+        entries.extend(waiting.map(|row| entry(Topic::Allocations, &row.base.replica, &row)));
         entries
     }
 
@@ -261,8 +268,8 @@ impl Feed {
         true
     }
 
-    fn put_allocation(&mut self, row: &AllocationRow) {
-        let (topic, key, text) = entry(Topic::Allocations, &row.id, row);
+    fn put_allocation(&mut self, row: &ExtendedAllocationRow) {
+        let (topic, key, text) = entry(Topic::Allocations, &row.base.id, row);
         self.tables.put(topic, &key, &text);
     }
 

@@ -27,6 +27,7 @@ mod rollouts;
 mod routes;
 mod rows;
 mod runs;
+mod startup;
 pub mod trust;
 mod volumes;
 mod waves;
@@ -36,7 +37,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 pub use addresses::{AddressPortRow, AddressRow, addresses};
-pub use allocations::{allocations, allocations_of};
+pub use allocations::{allocations, allocations_of, extended_allocations};
 pub use backups::{BackupTargetRow, backup_targets};
 pub use certificates::{CertificateRow, certificates};
 pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
@@ -68,6 +69,7 @@ pub use rows::{
     AllocationRow, AutoscaleRow, ExitRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow,
     TokenRow, WaveNodeRow, WaveRow,
 };
+pub use startup::{ExtendedAllocationRow, FirstStartFailureRow, ImageCheckRow, PullRow};
 pub use volumes::{VolumeRow, volumes};
 use waves::{wave_row, wave_text};
 

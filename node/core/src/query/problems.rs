@@ -4,6 +4,7 @@
 //! an example, and the allocation whose log has the details.
 
 pub(super) mod addresses;
+pub(super) mod agents;
 mod copies;
 mod data;
 pub(super) mod hosts;
@@ -50,10 +51,10 @@ pub struct ProblemRow {
     pub severity: String,
     /// A stable code, such as `crash-loop`.
     pub reason: String,
-    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume`, `certificate`, `target`, `backup` or
-    /// `conflict`.
+    /// The kind of the subject: `node`, `service`, `stack`, `address`, `volume`, `certificate`, `target`, `backup`,
+    /// `registry`, `image` or `conflict`.
     pub kind: String,
-    /// The name of the node, service, stack, volume, certificate, target or conflict, or the address.
+    /// The name of the subject, or the address.
     pub subject: String,
     /// How many replicas have the problem; 1 if it is not one of replicas.
     pub count: usize,
@@ -124,6 +125,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     }
     let mut rows: Vec<ProblemRow> = view.nodes().keys().filter_map(|id| of_node(node, *id)).collect();
     rows.extend(hosts::host_problems(node));
+    rows.extend(agents::of_agents(node));
     rows.extend(network::network_problems(node));
     rows.extend(ports::port_problems(node));
     rows.extend(addresses::of_addresses(view));
@@ -230,6 +232,12 @@ fn of_size(view: &View, key: &ServiceKey) -> Option<ProblemRow> {
     })
 }
 
+/// True if a pull of the stack makes progress. Its other services may wait for the one that pulls.
+fn is_pulling(view: &View, stack: &StackName) -> bool {
+    let mut claims = view.services_of(stack).flat_map(|(key, _)| view.of_service(key));
+    claims.any(|(at, _, alloc)| alloc.is_pulling() && view.is_up(at))
+}
+
 fn of_rollout(
     node: &Node,
     key: &ServiceKey,
@@ -248,6 +256,7 @@ fn of_rollout(
         "paused" if rollout.updated < rollout.replicas => {
             (ProblemReason::RolloutPaused, "has stopped", view.rollout(key).map(|(hlc, _)| hlc.wall()))
         }
+        "updating" if is_pulling(view, &key.stack) => return None,
         "updating" if rollout.from.is_some() && !rollout.detail.is_empty() => {
             let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision && alloc.ready_once);
             let progress = new.map(|(.., alloc)| alloc.since).fold(current.hlc.wall(), Wall::max);

@@ -122,7 +122,7 @@ pub(super) fn row(node: &Node, key: &ServiceKey, current: &InForce) -> RolloutRo
     } else {
         let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision);
         // An allocation that exited successfully does not restart, and counts as updated.
-        let is_well = |at, alloc: &Allocation| (alloc.ready && view.is_up(at)) || alloc.phase == Phase::Exited;
+        let is_well = |at, alloc: &Allocation| (alloc.is_updated() && view.is_up(at)) || alloc.phase == Phase::Exited;
         new.filter(|(at, _, alloc)| is_well(*at, alloc)).map(|(.., alloc)| alloc.replica.slot).collect()
     };
     let wanted = wanted(node, key, current);
@@ -196,9 +196,13 @@ fn failed_replica(node: &Node, key: &ServiceKey, current: &InForce) -> Option<St
         view.of_service(key).filter(|(at, _, alloc)| alloc.revision == current.revision && view.is_up(*at));
     let (_, _, down) = claims.find(|(_, _, alloc)| {
         let has_fallen = alloc.ready_once || alloc.restarts > 0;
-        alloc.phase == Phase::Failed || (has_fallen && !alloc.ready && alloc.phase.is_live())
+        let has_regressed = alloc.awaits_image_check && alloc.image_check_failure().is_some();
+        alloc.phase == Phase::Failed || (alloc.phase.is_live() && (has_regressed || (has_fallen && !alloc.ready)))
     })?;
     let replica = replica_text(node.view(), &down.replica);
+    if let Some(why) = down.image_check_failure().filter(|_| down.ready) {
+        return Some(alloc::format!("{replica} is unhealthy, unlike its previous version: {why}"));
+    }
     let why = &down.detail;
     Some(if down.phase == Phase::Failed {
         let remedy = alloc::format!("deploy a fix, or restart the service: dunlin restart {key}");

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{RouteFault, ServiceKey};
+use dunlin_gossip::model::{FaultKind, RouteFault, ServiceKey};
 use dunlin_gossip::time::Wall;
 use dunlin_network::http::{HTTP, HTTPS};
 use dunlin_routes::{Route, Scheme, Source};
@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use super::{ProblemRow, certificates};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
-use crate::http::needs;
 use crate::http::routes::{ClusterRoute, has_proxy, is_enabled, list_refusals, list_rivals, predict_dormant, resolve};
 use crate::http::upstreams::PortFinder;
-use crate::text::node_name;
+use crate::http::{guesses, needs};
+use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
 use crate::view::headers::live_headers;
 
@@ -56,6 +56,14 @@ impl RouteRow {
         Self { state: state.into(), detail: detail.to_string(), ..self }
     }
 
+    fn with_guess(self, guess: Option<String>) -> Self {
+        match guess {
+            Some(guess) if self.detail.is_empty() => Self { detail: guess, ..self },
+            Some(guess) if self.is_active() => Self { detail: format!("{}; {guess}", self.detail), ..self },
+            Some(_) | None => self,
+        }
+    }
+
     /// True if the proxies have the route.
     #[must_use]
     pub fn is_active(&self) -> bool {
@@ -76,7 +84,7 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
     let has_proxy = has_proxy(view);
     let mut finder = PortFinder::new(view);
     let mut rows = Vec::new();
-    let failures = list_failures(view);
+    let failures = list_failures(node);
     let routes = resolve(view);
     let refused: Vec<&Route> =
         routes.iter().filter(|it| it.refusal.is_some() && it.has_requests()).map(|it| &it.route).collect();
@@ -85,11 +93,12 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
             presented.get(&route.host).is_some_and(|(_, it)| now < it.not_after && !view.is_key_lost(&it.key));
         let is_plain = route.scheme == Scheme::Http || route.scheme == Scheme::Both && !has_certificate;
         let (url, port) = if is_plain { (format!("http://{}", route.name()), HTTP) } else { (route.url(), HTTPS) };
-        let Replicas { ports, ready, fault } = survey_replicas(view, &mut finder, service, route);
+        let Replicas { ports, ready, fault, unreached } = survey_replicas(view, &mut finder, &failures, service, route);
         let middlewares = route.middlewares.iter().map(|step| step.name().to_string()).collect();
         let row =
             RouteRow { ports: ports.into_iter().collect(), ready, middlewares, ..RouteRow::new(url, service, *source) };
-        rows.push(if let Some(refusal) = refusal {
+        let guess = guesses::describe(view, service, route, &row.ports);
+        let row = if let Some(refusal) = refusal {
             row.with_state("refused", refusal)
         } else if refused.iter().any(|other| hides(other, route)) {
             row.with_state("refused", "a refused route with a higher priority takes its requests")
@@ -100,6 +109,8 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
         } else if ready == 0 && !route.is_redirect() {
             row.with_state("no-replica", fault.unwrap_or_default())
         } else if let Some(text) = explain_failure(view, &failures, joined) {
+            row.with_state("failing", text)
+        } else if let Some(text) = unreached.first().filter(|_| unreached.len() == ready && !route.is_redirect()) {
             row.with_state("failing", text)
         } else if !is_plain && !has_certificate {
             row.with_state(
@@ -113,8 +124,9 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
             let state = if matches!(reason, ProblemReason::CertificateInvalid) { "no-certificate" } else { "serving" };
             row.with_state(state, format!("its certificate {text}"))
         } else {
-            row.with_state("serving", "")
-        });
+            row.with_state("serving", unreached.first().map_or("", String::as_str))
+        };
+        rows.push(row.with_guess(guess));
     }
     for dormant in predict_dormant(view) {
         let detail = dormant.refusal.map(|refusal| format!("it will be refused: {refusal}"));
@@ -145,24 +157,39 @@ fn hides(refused: &Route, other: &Route) -> bool {
         && [Scheme::Both, other.scheme].contains(&refused.scheme)
 }
 
-/// For each route whose requests keep failing, one node that says so.
-type Failures = BTreeMap<u64, (NodeId, RouteFault)>;
+/// The reports of the proxies.
+#[derive(Default)]
+struct Failures<'a> {
+    /// For each route whose requests keep failing, one node that says so.
+    routes: BTreeMap<u64, (NodeId, RouteFault)>,
+    /// For each `ALLOCATION:PORT` to which proxies cannot connect, one error and the names of their nodes.
+    replicas: BTreeMap<&'a str, (&'a str, Vec<String>)>,
+}
 
-fn list_failures(view: &View) -> Failures {
-    let mut failures = Failures::new();
+fn list_failures(own: &Node) -> Failures<'_> {
+    let view = own.view();
+    let mut failures = Failures::default();
     for (node, header) in live_headers(view) {
-        failures.extend(header.failing_routes.iter().map(|(route, fault)| (*route, (node, *fault))));
+        failures.routes.extend(header.failing_routes.iter().map(|(route, fault)| (*route, (node, *fault))));
+    }
+    // A proxy outlives its agent, so its report counts while the agent restarts.
+    for (node, known) in view.nodes().iter().filter(|(node, _)| view.is_up(**node) || own.lacks_agent(**node)) {
+        let faults = known.stated().into_iter().flat_map(|header| &header.agent_faults);
+        for fault in faults.filter(|fault| fault.kind == FaultKind::REPLICA_UNREACHABLE) {
+            let entry = failures.replicas.entry(fault.subject.as_str());
+            entry.or_insert_with(|| (fault.detail.as_str(), Vec::new())).1.push(node_name(view, *node));
+        }
     }
     failures
 }
 
 /// Why the requests of a route with ready replicas fail.
-fn explain_failure(view: &View, failures: &Failures, joined: &ClusterRoute<'_>) -> Option<String> {
+fn explain_failure(view: &View, failures: &Failures<'_>, joined: &ClusterRoute<'_>) -> Option<String> {
     let is_ready = |server| view.of_service(server).any(|(at, _, alloc)| alloc.ready && view.is_up(at));
     if let Some((_, server)) = joined.auth_servers.iter().find(|(_, server)| !is_ready(server)) {
         return Some(format!("its login server {server} is not ready"));
     }
-    let (node, fault) = failures.get(&joined.route.hash_name())?;
+    let (node, fault) = failures.routes.get(&joined.route.hash_name())?;
     let cause = match fault {
         RouteFault::NoConnection => "no replica accepts a connection; check the route's port and protocol",
         RouteFault::NoAnswer => "its replica gives no valid answer; check the route's port and protocol",
@@ -177,9 +204,17 @@ struct Replicas {
     ready: usize,
     /// Why a ready replica gets no requests.
     fault: Option<String>,
+    /// One text for each of the `ready` replicas to which some proxy cannot connect.
+    unreached: Vec<String>,
 }
 
-fn survey_replicas(view: &View, finder: &mut PortFinder<'_>, service: &ServiceKey, route: &Route) -> Replicas {
+fn survey_replicas(
+    view: &View,
+    finder: &mut PortFinder<'_>,
+    failures: &Failures<'_>,
+    service: &ServiceKey,
+    route: &Route,
+) -> Replicas {
     let ports = finder.find_replicas(service, route).ports;
     let mut found = Replicas::default();
     for (node, id, alloc) in view.of_service(service).filter(|(node, _, alloc)| alloc.ready && view.is_up(*node)) {
@@ -189,10 +224,20 @@ fn survey_replicas(view: &View, finder: &mut PortFinder<'_>, service: &ServiceKe
                 let remedy = "unless it is still starting, set the route's port, and listen on 0.0.0.0";
                 found.fault = Some(format!("port {port} of its replica accepts no connection; {remedy}"));
             }
-            (Some(_), _) => found.ready += 1,
+            (Some(port), _) => {
+                found.ready += 1;
+                if let Some((error, proxies)) = failures.replicas.get(format!("{id}:{port}").as_str()) {
+                    let target = format!("{} on {}", replica_text(view, &alloc.replica), node_name(view, node));
+                    let proxies = listed(proxies.clone());
+                    found.unreached.push(format!("{proxies} cannot connect to port {port} of {target}: {error}"));
+                }
+            }
             (None, Some(_)) if alloc.address.is_none() => {
                 let name = node_name(view, node);
-                found.fault = Some(format!("its replica on {name} is outside the service network; publish its port"));
+                found.fault = Some(match finder.find_wanted_port(node, alloc, route) {
+                    Some(port) => format!("port {port} of {name} is the proxy's own; set the route's port"),
+                    None => format!("its replica on {name} is outside the service network; publish its port"),
+                });
             }
             (None, _) => {}
         }
@@ -212,10 +257,12 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         .map(|((key, _), text)| (ProblemReason::RouteRefused, key, text))
         .collect();
     let mut finder = PortFinder::new(view);
-    let failures = list_failures(view);
+    let failures = list_failures(node);
     for joined in routes.iter().filter(|joined| joined.refusal.is_none() && !joined.route.is_redirect()) {
-        let Replicas { ready, fault, .. } = survey_replicas(view, &mut finder, joined.service, &joined.route);
-        if let Some(fault) = fault.or_else(|| explain_failure(view, &failures, joined).filter(|_| ready > 0)) {
+        let Replicas { ready, fault, mut unreached, .. } =
+            survey_replicas(view, &mut finder, &failures, joined.service, &joined.route);
+        let fault = fault.or_else(|| explain_failure(view, &failures, joined).filter(|_| ready > 0));
+        if let Some(fault) = fault.or_else(|| unreached.pop()) {
             found.push((ProblemReason::RouteUnreachable, joined.service, format!("{}: {fault}", joined.route.url())));
         }
     }

@@ -22,6 +22,7 @@ use crate::forecast::misses::home_name;
 use crate::text::replica_text;
 use crate::view::View;
 use crate::view::headers::{header_of, is_older};
+use crate::view::processors::warn_of_other_processor;
 
 /// Why a home that has gone back to version 0.2.0 sends no cuts.
 pub(super) const OLDER: &str = "its node runs an older dunlin";
@@ -157,6 +158,7 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         }
     };
     notes.extend(note);
+    notes.extend(warn_of_other_processor(view, group));
     if is_outvoted(view, voters, id, group) {
         notes.push(OUTVOTED.to_string());
         if group.home == view.me() {

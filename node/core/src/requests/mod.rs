@@ -5,6 +5,7 @@ pub mod access;
 pub(crate) mod ack;
 pub mod copies;
 pub(crate) mod merge;
+pub mod move_in;
 pub(crate) mod newer_fields;
 pub(crate) mod origin;
 pub(crate) mod resolve_conflict;
@@ -36,7 +37,7 @@ use crate::autoscale::sizes;
 use crate::contract::secrets::ExternalUse;
 use crate::contract::{
     Ack, AgentRejection, BackupRejection, DeployOptions, NodeRejection, Output, Outputs, Reply, Request, RequestId,
-    StackRejection, TokenRejection, Written,
+    SealedEdit, StackRejection, TokenRejection, Written,
 };
 use crate::data::moves::orders;
 use crate::data::updates;
@@ -174,6 +175,7 @@ impl Node {
             Request::DetachData { volume } => {
                 self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)
             }
+            Request::MoveIn(project) => self.write(quiet, self.plan_move_in(&project, wall)?, move_in::ACK, now, wall),
             Request::SetNetworkPool { range } => {
                 self.write(quiet, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
             }
@@ -184,12 +186,14 @@ impl Node {
             Request::RemoveFloatingAddress { address, force } => {
                 self.write(quiet, floating::remove(&self.view, address, force)?, DEFAULT_ACK, now, wall)
             }
-            Request::Sealed(edit) => {
-                let keep = policy(sealed::choose_ack(&edit), SHORT_TIMEOUT);
-                self.write(quiet, sealed::plan(self.snapshot(), edit, wall)?, keep, now, wall)
-            }
+            Request::Sealed(edit) => self.write_sealed(quiet, edit, now, wall),
             Request::Leave => self.leave(id, now),
         }
+    }
+
+    fn write_sealed(&mut self, asked: WriteRequest<'_>, edit: SealedEdit, now: Instant, wall: Wall) -> Started {
+        let keep = AckPolicy { ack: sealed::choose_ack(&edit), timeout: SHORT_TIMEOUT };
+        self.write(asked, sealed::plan(self.snapshot(), edit, wall)?, keep, now, wall)
     }
 
     fn answer_token_check(&self, id: TokenId, secret_hash: &[u8; 32], node: NodeId, wall: Wall) -> Started {

@@ -18,7 +18,7 @@ use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
 
 /// The longest path that Linux accepts.
-const MAX_FOLDER: usize = 4_096;
+pub(super) const MAX_FOLDER: usize = 4_096;
 
 impl Node {
     /// Warnings about the services that a deploy removes from its stack.
@@ -45,7 +45,8 @@ impl Node {
         let removes_all = removed.len() == running.len();
         let names = listed(removed);
         let mut warnings = Vec::from([format!("stack {stack}: not in the file, so stopped and removed: {names}")]);
-        if let Some((last, new)) = self.last_origin(stack).zip(self.new_origin(options)).filter(|(a, b)| !is_same(a, b))
+        if let Some((last, new)) = self.last_origin(stack).zip(self.view.next_origin(stack, options))
+            && !is_same(&last, &new)
         {
             let place = |origin: Origin| format!("{} on {}", origin.folder, node_name(&self.view, origin.node));
             let last = place(last);
@@ -60,21 +61,19 @@ impl Node {
 
     /// The batch that records a deploy's origin; empty if that is unknown or unchanged.
     pub(crate) fn record_origin(&self, stack: &StackName, options: &DeployOptions) -> Batch {
-        let changed = self.new_origin(options).filter(|new| self.last_origin(stack).as_ref() != Some(new));
+        let changed = self.view.next_origin(stack, options).filter(|new| self.last_origin(stack).as_ref() != Some(new));
         changed.map(|origin| (RecordId::origin(stack), Some(codec::encode(&origin)))).into_iter().collect()
     }
 
-    /// The batch that deletes a stack's origin.
+    /// The batch that deletes a stack's origin. That of a project that has moved in stays, so that `down` and `up` do
+    /// not change how it runs.
     pub(crate) fn forget_origin(&self, stack: &StackName) -> Batch {
-        self.last_origin(stack).map(|_| (RecordId::origin(stack), None)).into_iter().collect()
+        let forgotten = self.last_origin(stack).filter(|origin| origin.moved_in_on.is_none());
+        forgotten.map(|_| (RecordId::origin(stack), None)).into_iter().collect()
     }
 
     fn last_origin(&self, stack: &StackName) -> Option<Origin> {
         self.gossip.state().upcoming_value(&RecordId::origin(stack))?.read_as()
-    }
-
-    fn new_origin(&self, options: &DeployOptions) -> Option<Origin> {
-        options.folder.clone().map(|folder| Origin { node: self.me, folder })
     }
 }
 

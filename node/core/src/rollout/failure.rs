@@ -11,7 +11,7 @@
 use alloc::string::ToString;
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{Failure, FailureAction, RefusalReason, ReplicaKey, RevisionId, Slot};
+use dunlin_gossip::model::{Failure, FailureAction, ImageHealth, RefusalReason, ReplicaKey, RevisionId, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -44,7 +44,8 @@ pub(crate) fn is_monitored(
     let policy = cluster.view.update_policy(&replica.service);
     let doubted_until = rollout.attempt.wall().plus(policy.monitor).plus(MONITOR_MARGIN);
     let has_passed = own.was_ready && cluster.gossip.median_wall(wall) > doubted_until;
-    let is_new = || !has_passed && own.ready_at.map_or(!own.was_ready, |at| now.since(at) <= policy.monitor);
+    let is_recent = !has_passed && own.ready_at.map_or(!own.was_ready, |at| now.since(at) <= policy.monitor);
+    let is_new = || is_recent || own.record.awaits_image_check;
     turns::is_on_trial(cluster.view, replica, revision).unwrap_or_else(is_new) && !turns.is_newer(replica, revision)
 }
 
@@ -81,6 +82,15 @@ fn has_joined_late(cluster: Snapshot<'_>, attempt: Hlc, replica: &ReplicaKey, re
         && admitted > Some(attempt)
         && !claims
             .any(|(node, _, alloc)| alloc.revision != revision && alloc.phase.is_live() && cluster.view.is_up(node))
+}
+
+/// True if a new claim is updated only once its image's check passes, because another revision of the replica did.
+pub(crate) fn must_pass_image_check(cluster: Snapshot<'_>, replica: &ReplicaKey, revision: RevisionId) -> bool {
+    let last = cluster.view.of_replica(replica).map(|(.., alloc)| alloc).max_by_key(|alloc| alloc.epoch);
+    last.is_some_and(|last| {
+        let has_passed = last.revision != revision && last.image_health.as_deref() == Some(&ImageHealth::Healthy);
+        has_passed || last.awaits_image_check
+    })
 }
 
 /// True if an earlier claim of a replica was ready at this revision, and the replica has had no other revision since.

@@ -262,7 +262,7 @@ impl Progress {
                 return;
             }
             last = last.max(slot);
-            if alloc.revision == self.revision && alloc.ready_once {
+            if alloc.revision == self.revision && alloc.ready_once && !alloc.awaits_image_check {
                 updated.insert(slot);
             }
         }
@@ -276,8 +276,9 @@ impl Progress {
 
     /// When a slot of a global service last became done. These slots have no numbers, so done slots are counted.
     fn last_done_at(&mut self, view: &View, service: &ServiceKey, now: Instant) -> Option<Instant> {
-        let is_done =
-            |(node, alloc): (NodeId, &Allocation)| alloc.revision == self.revision && alloc.ready && view.is_up(node);
+        let is_done = |(node, alloc): (NodeId, &Allocation)| {
+            alloc.revision == self.revision && alloc.is_updated() && view.is_up(node)
+        };
         let done = view.of_service(service).filter(|(node, _, alloc)| is_done((*node, *alloc))).count();
         let done = u32::try_from(done).unwrap_or(u32::MAX);
         if done > self.front {
@@ -306,7 +307,7 @@ impl Progress {
             let is_lower = alloc.replica.slot < replica.slot && view.is_up(node) && acts(node);
             if is_lower && self.is_waited_for(view, node, alloc, policy) {
                 lower.insert(alloc.replica.slot);
-                if alloc.revision == revision && alloc.ready {
+                if alloc.revision == revision && alloc.is_updated() {
                     done.insert(alloc.replica.slot, (alloc.epoch, alloc.restarts));
                 }
             }
@@ -426,7 +427,7 @@ pub(super) fn is_on_trial(view: &View, replica: &ReplicaKey, revision: RevisionI
 /// The runs of the first `count` slots, if each is ready or has exited successfully at the revision.
 fn ready_runs(view: &View, service: &ServiceKey, revision: RevisionId, count: u32) -> Option<Vec<Run>> {
     let is_well = |node, alloc: &Allocation| {
-        alloc.revision == revision && ((alloc.ready && view.is_up(node)) || alloc.phase == Phase::Exited)
+        alloc.revision == revision && ((alloc.is_updated() && view.is_up(node)) || alloc.phase == Phase::Exited)
     };
     let run = |slot| {
         let replica = ReplicaKey { service: service.clone(), slot: Slot::Number(slot) };
@@ -465,7 +466,7 @@ pub(crate) fn is_halted(
 fn open_in_wave(view: &View, service: &ServiceKey, wave: &Wave) -> u32 {
     let revision = view.services().get(service).map(|current| current.revision);
     let in_progress = view.of_service(service).find(|(node, _, alloc)| {
-        let is_done = Some(alloc.revision) == revision && alloc.ready;
+        let is_done = Some(alloc.revision) == revision && alloc.is_updated();
         !is_done && alloc.phase.is_live() && view.is_up(*node) && wave.nodes.contains(node)
     });
     match in_progress.map(|(_, _, alloc)| alloc.replica.slot) {
@@ -486,7 +487,7 @@ pub(super) fn is_older(view: &View, node: NodeId, alloc: &Allocation, revision: 
 /// True if a slot is ready or has exited successfully at the revision. A claim of a dead node counts while the slot has
 /// no other owner; otherwise an agent that has just started would repeat the rollout.
 fn is_ready(view: &View, replica: &ReplicaKey, revision: RevisionId) -> bool {
-    let is_at = |alloc: &Allocation| alloc.revision == revision && (alloc.ready || alloc.phase == Phase::Exited);
+    let is_at = |alloc: &Allocation| alloc.revision == revision && (alloc.is_updated() || alloc.phase == Phase::Exited);
     let stands = || view.of_replica(replica).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node));
     if stands().next().is_none() {
         return view.of_replica(replica).any(|(_, _, alloc)| is_at(alloc));
@@ -559,6 +560,20 @@ mod tests {
         turns.begin_pass();
         assert_eq!(open(&view, &mut turns), Some(3));
         assert_eq!(turns.take_opened(), [replica(3)]);
+    }
+
+    #[test]
+    fn progress_of_a_removed_service_is_forgotten() {
+        let mut view = View::empty(HERE);
+        let mut turns = Turns::default();
+        let service = replica(1).service;
+        deploy(&mut view, "web");
+        turns.advance(&view, &service, Instant::ZERO);
+        assert_eq!(turns.services.len(), 1);
+
+        view.suppose(&service, None);
+        turns.watch(&view, &service, Instant::ZERO);
+        assert!(turns.services.is_empty());
     }
 
     #[test]

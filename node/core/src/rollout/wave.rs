@@ -284,7 +284,7 @@ fn is_healthy(cluster: Snapshot<'_>, stack: &StackName) -> bool {
     let is_ready = |record: &Allocation| {
         let current = cluster.view.wanted(&record.replica);
         current.is_some_and(|current| current.revision == record.revision)
-            && (record.ready || record.phase == Phase::Exited)
+            && (record.is_updated() || record.phase == Phase::Exited)
     };
     let own = cluster.owned.map.values().map(|own| &own.record);
     own.filter(|record| record.replica.service.stack == *stack).all(is_ready)

@@ -12,7 +12,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, Slot, StackName, StartCondition,
+    AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot, StackName,
+    StartCondition,
 };
 use dunlin_placement::{self as placement, Candidate, WaitingReplica};
 
@@ -30,7 +31,31 @@ impl View {
             return None;
         }
         let after = &self.services.get(service)?.service.spec.depends_on;
-        after.iter().find(|first| !self.is_dependency_met(&service.stack, first))
+        let is_undone = self.is_undone(service);
+        after.iter().find(|first| {
+            (!is_undone || self.holds_in_rollback(service, first)) && !self.is_dependency_met(&service.stack, first)
+        })
+    }
+
+    /// True if a manual rollback has given a service its revision in force.
+    fn is_undone(&self, service: &ServiceKey) -> bool {
+        let current = self.services.get(service).map(|current| current.revision);
+        self.rollout(service).is_some_and(|(_, way)| way.undo && Some(way.of) == current)
+    }
+
+    /// True if a service waits for a dependency although it is rolled back.
+    ///
+    /// A rollback must not wait for services that the new version has broken. But the steps of `pre_start` that go back
+    /// run again, and expect their order. A failed step holds nothing, because an old step may refuse newer data.
+    fn holds_in_rollback(&self, service: &ServiceKey, dependency: &Dependency) -> bool {
+        let is_step = |key: &ServiceKey| {
+            self.services.get(key).is_some_and(|it| it.service.spec.labels.contains_key(ServiceSpec::STEP_LABEL))
+        };
+        let first = ServiceKey { stack: service.stack.clone(), service: dependency.service.clone() };
+        if dependency.until == StartCondition::Finished && self.tally(&first).failed > 0 {
+            return false;
+        }
+        is_step(service) || (is_step(&first) && self.is_undone(&first))
     }
 
     /// True if a service has dependencies and its revision in force has no known claim yet.
@@ -48,16 +73,13 @@ impl View {
         old.max_by_key(|alloc| alloc.epoch).map(|alloc| alloc.revision)
     }
 
-    /// True if a service ignores its dependencies, which happens in three cases:
+    /// True if a service ignores its dependencies, which happens in two cases:
     /// - A refusal shows that some node has already started this revision.
-    /// - It is rolled back manually, and must not wait for services that the new version has broken.
     /// - This node is in a first wave. The dependencies may run on nodes that follow later.
     fn skips_dependencies(&self, service: &ServiceKey) -> bool {
         let Some(current) = self.services.get(service).map(|current| current.revision) else { return false };
         let mut refusals = self.refusals_of(service).flat_map(|(_, by)| by.values());
-        refusals.any(|refusal| refusal.revision == current)
-            || self.rollout(service).is_some_and(|(_, way)| way.undo && way.of == current)
-            || self.active_wave(&service.stack).is_some()
+        refusals.any(|refusal| refusal.revision == current) || self.active_wave(&service.stack).is_some()
     }
 
     /// The previous revision, which a replica runs until its dependencies are met. None for a job, which waits.
@@ -114,7 +136,7 @@ impl View {
                 // An allocation that failed permanently counts as started.
                 (runs && !is_about_to_be_ready && self.is_up(node)) || alloc.phase == Phase::Failed
             }
-            StartCondition::Healthy | StartCondition::Finished => alloc.ready && self.is_up(node),
+            StartCondition::Healthy | StartCondition::Finished => alloc.is_healthy() && self.is_up(node),
         };
         let is_there = |(node, _, alloc): Claim<'_>| {
             alloc.revision == current.revision && self.is_current_run(alloc) && is_far(node, alloc)

@@ -188,9 +188,9 @@ impl View {
         self.implicit.keys().flat_map(|owner| self.services_owning(owner)).collect_set()
     }
 
-    /// The node of each replica that has an unnamed volume and is not tied to it.
+    /// The node of each replica that has moved in there, or has an unnamed volume there and is not tied to it.
     pub(super) fn preferred_nodes(&self) -> BTreeMap<ReplicaKey, NodeId> {
-        let mut nodes = BTreeMap::new();
+        let mut nodes = self.moved_in_replicas();
         for owner in self.implicit.keys() {
             if let DataOwner::Volume { replica, .. } = owner
                 && let Some(current) = self.wanted(replica)

@@ -24,6 +24,7 @@ mod node;
 mod orders;
 mod origins;
 mod peers;
+pub(crate) mod processors;
 pub(crate) mod refusal;
 mod rollout;
 mod settle;
@@ -45,8 +46,8 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Epoch, Home, Mode, MoveId, MoveOrder, NodeOrders, ReplicaKey, RevisionId, Service, ServiceKey,
-    ServiceName, Sizing, Slot, StackManifest, StackName, Token, TokenId, VolumeName,
+    AllocId, Allocation, Epoch, Home, Mode, MoveId, MoveOrder, NodeOrders, Origin, ReplicaKey, RevisionId, Service,
+    ServiceKey, ServiceName, Sizing, Slot, StackManifest, StackName, Token, TokenId, VolumeName,
 };
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
@@ -100,8 +101,8 @@ pub struct View {
     with_peers: BTreeSet<ServiceKey>,
     /// The services that talk through their host.
     together: BTreeSet<ServiceKey>,
-    /// The node whose host has each stack's Compose file.
-    origins: BTreeMap<StackName, NodeId>,
+    /// Where each stack was last deployed from.
+    origins: BTreeMap<StackName, Origin>,
     stops: stops::Stops,
     sizings: BTreeMap<ServiceKey, Arc<Sizing>>,
     moves: Table<MoveId, MoveOrder>,

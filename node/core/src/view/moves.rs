@@ -90,6 +90,13 @@ impl View {
         images.collect_map()
     }
 
+    /// A set without its services that have no replicas, which a takeover would not start.
+    pub(crate) fn without_stopped(&self, set: &DataSet) -> DataSet {
+        let mut started = set.clone();
+        started.services.retain(|key| self.services.get(key).is_some_and(|it| it.service.mode.count() != Some(0)));
+        started
+    }
+
     /// The files, folders and devices that a host must have by itself to run a set's services.
     pub(crate) fn host_paths_of(&self, set: &DataSet) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
@@ -141,7 +148,7 @@ impl View {
             nested,
             trusts_write_events: record.is_none_or(|record| !record.concerns.contains_key(&Concern::MissedWrite)),
             may_replace: true,
-            images: self.images_of(set),
+            images: self.images_of(&self.without_stopped(set)),
             host_paths: self.host_paths_of(set),
         }
     }

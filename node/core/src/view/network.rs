@@ -81,6 +81,7 @@ impl Addressing {
             (&before.name, before.service_address, &before.addresses, tunnel(before))
                 == (&after.name, after.service_address, &after.addresses, tunnel(after))
                 && before.ingress == after.ingress
+                && before.taken_ports == after.taken_ports
                 && has_engine_down(before) == has_engine_down(after)
         });
         if has_other_subnets || !is_same_host {

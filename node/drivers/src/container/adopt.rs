@@ -1,12 +1,15 @@
-//! Finds the containers that earlier agents have left.
+//! Finds the containers and files that earlier agents have left.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dunlin_core::contract::StartFailure;
 use dunlin_gossip::model::AllocId;
 
 use super::engine::{self, Engine};
 use super::guard::Guards;
+use crate::Shared;
+use crate::blocking::blocking;
 
 /// How often to try listing containers while the engine is available.
 const ADOPT_TRIES: u32 = 3;
@@ -56,4 +59,27 @@ pub(crate) async fn find_containers(
         }
     }
     survivors
+}
+
+impl Shared {
+    /// Deletes the configs and secrets of allocations that have neither a task nor a container. The core cannot ask for
+    /// that if a claim ended just before a crash, and no agent adopted its container.
+    pub(crate) async fn forget_abandoned(self: &Arc<Self>) {
+        let shared = Arc::clone(self);
+        let find = move || {
+            let dirs = &shared.engine.dirs;
+            let unknown = dirs.allocs().filter(|alloc| shared.table().kind(*alloc).is_none());
+            Ok(unknown.filter(|alloc| dirs.has_container_files(*alloc)).collect::<Vec<_>>())
+        };
+        for alloc in blocking(find).await.unwrap_or_default() {
+            if !self.engine.lacks_containers(alloc).await {
+                continue;
+            }
+            let new = self.table().forget_unknown_container(alloc);
+            if let Some(task) = new {
+                tracing::info!(%alloc, "deletes the configs and secrets of a container that is gone");
+                self.spawn_task(task);
+            }
+        }
+    }
 }

@@ -14,14 +14,14 @@ use tokio::time::sleep;
 
 use super::calls::{call, status};
 use super::engine::{Engine, RETRY_PAUSE};
-use crate::resolv_conf::{PORT, ResolvConf};
+use crate::resolv_conf::PORT;
 
 /// The resolver settings among a container's options.
 #[derive(Default, Debug)]
 pub(crate) struct DnsSettings<'a> {
     pub(crate) servers: &'a [IpAddr],
-    search: &'a [String],
-    options: &'a [String],
+    pub(crate) search: &'a [String],
+    pub(crate) options: &'a [String],
 }
 
 impl<'a> DnsSettings<'a> {
@@ -36,21 +36,6 @@ impl<'a> DnsSettings<'a> {
             }
         }
         settings
-    }
-
-    /// Adds the settings to the node's own configuration.
-    pub(crate) fn apply(&self, mut conf: ResolvConf) -> ResolvConf {
-        if !self.servers.is_empty() {
-            // Drop the second server: that node does not know this container's `dns`, and would use its own upstreams.
-            conf.servers.truncate(1);
-        }
-        // Docker reads a dot as "no search domain".
-        conf.search.extend(self.search.iter().filter(|domain| *domain != ".").cloned());
-        // If an option appears twice, glibc takes the last and musl the first.
-        let name = |option: &str| option.split(':').next().map(str::to_owned);
-        conf.options.retain(|default| self.options.iter().all(|own| name(own) != name(default)));
-        conf.options.extend_from_slice(self.options);
-        conf
     }
 
     /// Leaves the settings to the engine, for a container that does not ask this node.

@@ -4,6 +4,7 @@
 //! pinged every few seconds and each call handles its own failure. A container without this cluster's and node's labels
 //! is never touched, whatever its name.
 
+mod architectures;
 mod bindings;
 mod bounds;
 mod cached;
@@ -13,6 +14,7 @@ mod containerd;
 mod create;
 mod description;
 mod digests;
+mod facts;
 mod head;
 mod image_env;
 mod image_volumes;
@@ -23,9 +25,12 @@ mod long_calls;
 mod lookup;
 mod names;
 pub(super) mod output;
+mod progress;
+mod pulled;
 mod pulls;
 mod queue;
 mod raw;
+mod release;
 mod restarts;
 mod routes;
 mod runtime;
@@ -36,7 +41,7 @@ mod warnings;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -50,11 +55,13 @@ pub(crate) use connect::host_from_environment;
 pub(crate) use digests::with_default_tag;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, StackName};
+use dunlin_gossip::model::{AllocId, FaultKind, StackName};
 use dunlin_host::gpus::Gpu;
 use futures_util::StreamExt;
 pub use logins::Login;
+pub(crate) use logins::verify_logins;
 pub use lookup::LOOKUP_TIMEOUT;
+pub(crate) use progress::list_pulled;
 use pulls::Pulls;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -64,16 +71,20 @@ use super::bridge;
 use super::calls::{call, describe_error, status, text};
 use super::freezes::Freezes;
 use super::implicit::ImplicitData;
+use super::main_process::Watches;
 use super::network::{Interfaces, Networks};
 use super::volumes;
-use crate::PublishOn;
 use crate::files::AllocDirs;
 use crate::resolvers::Resolvers;
+use crate::{Faults, PublishOn};
 
 /// Timeout of a ping. After two timeouts in a row, the engine counts as unavailable.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a failed call is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long the address of the engine's bridge is reused. If systemd holds the engine's socket, no ping fails during a
+/// restart with other settings.
+const BRIDGE_FRESH_FOR: Duration = Duration::from_secs(60);
 const LABEL: &str = "dunlin.";
 /// A spec's default stop signal. It stands for the image's own stop signal, if there is one.
 pub(super) const DEFAULT_SIGNAL: &str = "SIGTERM";
@@ -86,12 +97,14 @@ pub(crate) struct Engine {
     host: String,
     last_ping: Mutex<PingState>,
     description: description::LastDescription,
+    pub(super) read_log_options: OnceLock<super::logging::ReadLogOptions>,
     is_podman: AtomicBool,
     is_runtime_hung: AtomicBool,
     warnings: warnings::Warnings,
     /// Held while journals are taken out of containers.
     saving_journals: tokio::sync::Mutex<()>,
     pulls: Pulls,
+    pulled: Arc<pulled::PulledImages>,
     logins: logins::Logins,
     sockets: watch::Sender<SocketOffers>,
     publish_on: PublishOn,
@@ -104,12 +117,14 @@ pub(crate) struct Engine {
     pub(super) installing: tokio::sync::RwLock<()>,
     /// The engine's last answer to `GET /info` for a copy of data, and its time.
     pub(super) info_for_copies: tokio::sync::Mutex<Option<(Instant, SystemInfo)>>,
+    pub(crate) faults: Faults,
     pub(crate) freezes: Freezes,
     pub(crate) implicit: ImplicitData,
     /// Limits the number of concurrent health checks inside containers.
     pub(crate) checks: Semaphore,
     pub(crate) networks: Networks,
     pub(super) clients: WaitingClients,
+    pub(crate) watches: Watches,
 }
 
 /// The result of the last ping.
@@ -118,8 +133,8 @@ struct PingState {
     client: Option<Docker>,
     /// True if the last ping timed out. After a second timeout the engine counts as unavailable.
     silent: bool,
-    /// The address at which containers on the default network reach this host.
-    bridge: Option<IpAddr>,
+    /// The address at which containers on the default network reach this host, and when the engine was asked for it.
+    bridge: Option<(IpAddr, Instant)>,
 }
 
 /// A container of this node.
@@ -185,11 +200,13 @@ impl Engine {
             host,
             last_ping,
             description: description::LastDescription::default(),
+            read_log_options: OnceLock::new(),
             is_podman: AtomicBool::new(false),
             is_runtime_hung: AtomicBool::new(false),
             warnings: warnings::Warnings::new(),
             saving_journals: tokio::sync::Mutex::default(),
             pulls,
+            pulled: Arc::new(pulled::PulledImages::load(&dirs)),
             logins: logins::Logins::default(),
             sockets: watch::Sender::default(),
             publish_on,
@@ -200,10 +217,12 @@ impl Engine {
             new_volumes,
             installing: tokio::sync::RwLock::default(),
             info_for_copies: tokio::sync::Mutex::default(),
+            faults: Faults::default(),
             freezes: Freezes::default(),
             checks,
             networks: Networks::default(),
             clients: WaitingClients::default(),
+            watches: Watches::default(),
         }
     }
 
@@ -221,19 +240,23 @@ impl Engine {
         let known = self.client().ok();
         let until = Instant::now() + time_limit;
         let pinged = timeout_at(until, async {
-            match &known {
-                Some(known) => known.ping().await.map(|_| known.clone()),
-                None if !self.has_unix_socket() => Err(Error::UnsupportedURISchemeError { uri: self.host.clone() }),
-                None => self.connect().await,
+            if !self.has_unix_socket() {
+                return Err(Error::UnsupportedURISchemeError { uri: self.host.clone() });
             }
+            self.connect(known.as_ref()).await
         });
         let pinged = pinged.await;
-        // The bridge address does not change while the engine runs.
-        let bridge = match (self.bridge(), &pinged) {
-            (Some(bridge), _) => Some(bridge),
-            (None, Ok(Ok(client))) => timeout_at(until, bridge::find(client)).await.ok().flatten(),
-            (None, Ok(Err(_)) | Err(_)) => None,
-        };
+        let mut bridge = self.last_ping().bridge;
+        if let Ok(Ok(client)) = &pinged {
+            let is_new = known.as_ref().is_none_or(|known| known.client_version() != client.client_version());
+            if is_new {
+                self.forget_description();
+            }
+            if is_new || bridge.is_none_or(|(_, found_at)| found_at.elapsed() >= BRIDGE_FRESH_FOR) {
+                let found = timeout_at(until, bridge::find(client)).await.ok().flatten();
+                bridge = found.or_else(|| bridge.map(|(address, _)| address)).map(|address| (address, Instant::now()));
+            }
+        }
         let mut last_ping = self.last_ping();
         let (client, silent) = match pinged {
             Ok(answer) => (answer.ok(), false),
@@ -261,7 +284,7 @@ impl Engine {
     }
 
     pub(crate) fn bridge(&self) -> Option<IpAddr> {
-        self.last_ping().bridge
+        self.last_ping().bridge.map(|(address, _)| address)
     }
 
     /// Starts a created container.
@@ -317,6 +340,7 @@ impl Engine {
         let Ok(docker) = self.client() else { return false };
         if let Err(error) = self.import_earlier_volumes(&docker).await {
             tracing::warn!(id, %error, "a container stays, because it may have unnamed volumes");
+            self.faults.raise(FaultKind::CONTAINER_STAYS, id, format!("cannot list its volumes: {error}"));
             return false;
         }
         if !self.rescue_journals(id).await {
@@ -328,9 +352,13 @@ impl Engine {
         match removed {
             Err(error) if !matches!(status(&error), Some(404 | 409)) => {
                 tracing::warn!(id, %error, "the engine did not remove a container");
+                self.faults.raise(FaultKind::CONTAINER_STAYS, id, describe_error(&error));
                 false
             }
-            _ => true,
+            _ => {
+                self.faults.clear(FaultKind::CONTAINER_STAYS, id);
+                true
+            }
         }
     }
 
@@ -348,6 +376,13 @@ impl Engine {
             .collect();
         found.sort_by_key(|found| (found.alloc, found.attempt));
         Ok(found)
+    }
+
+    /// True if the engine is known to have no container of an allocation, not even from an earlier node on this host.
+    pub(crate) async fn lacks_containers(&self, alloc: AllocId) -> bool {
+        let Ok(docker) = self.client() else { return false };
+        let labels = vec![format!("{LABEL}alloc={alloc}")];
+        call(self.list_labelled(&docker, labels)).await.is_ok_and(|found| found.is_empty())
     }
 
     /// Returns a container's exit status, or none while it runs. Fails if the engine does not answer. A job that exits

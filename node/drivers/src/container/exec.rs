@@ -193,13 +193,11 @@ impl Engine {
         }
     }
 
-    /// Samples the resource usage of an allocation's running container.
-    pub(crate) async fn sample_usage(&self, alloc: AllocId) -> Option<Sample> {
+    /// Asks the engine for the resource usage of a container.
+    pub(crate) async fn sample_usage(&self, id: &str) -> Option<Sample> {
         let docker = self.client().ok()?;
-        let found = self.list(Some(alloc)).await.ok()?;
-        let running = found.last().filter(|found| found.state == State::Running)?;
         let options = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
-        let mut answers = std::pin::pin!(docker.stats(&running.id, Some(options)));
+        let mut answers = std::pin::pin!(docker.stats(id, Some(options)));
         let first = async { answers.next().await.unwrap_or(Err(Error::RequestTimeoutError)) };
         let stats = call(first).await.ok()?;
         let cpu_ns = stats.cpu_stats?.cpu_usage?.total_usage?;

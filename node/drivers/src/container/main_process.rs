@@ -3,13 +3,18 @@
 //! Containers outlive a dead or hung engine, which then neither reports their exits nor stops them. This works only if
 //! the agent sees the containers' processes. Otherwise they count as running until the engine is back.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_gossip::model::AllocId;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rustix::process::{PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
@@ -20,7 +25,7 @@ use crate::keeper::reap::container_processes;
 use crate::keeper::record::Identity;
 use crate::signal;
 
-/// The interval between two looks at the process.
+/// The shortest interval between two looks at the process.
 const POLL: Duration = Duration::from_secs(2);
 
 /// The main process of a container.
@@ -47,6 +52,40 @@ impl MainProcess {
     }
 }
 
+/// A container that has started and is not known to have exited.
+#[derive(Debug)]
+pub(crate) struct WatchedContainer {
+    pub(crate) alloc: AllocId,
+    pub(crate) id: String,
+    /// Its main process, if the agent sees that.
+    pub(crate) pid: Option<u32>,
+}
+
+/// The container and the main process of each allocation that has a [`ProcessWatch`].
+#[derive(Debug, Default)]
+pub(crate) struct Watches(Mutex<WatchTable>);
+
+type WatchTable = BTreeMap<AllocId, (String, watch::Receiver<Option<MainProcess>>)>;
+
+impl Watches {
+    /// The watches that have not ended.
+    fn lock(&self) -> MutexGuard<'_, WatchTable> {
+        // A poisoned lock is safe to use: each entry is valid by itself.
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.retain(|_, (_, process)| process.has_changed().is_ok());
+        table
+    }
+
+    pub(crate) fn list(&self) -> Vec<WatchedContainer> {
+        let mut containers = Vec::new();
+        for (alloc, (id, process)) in &*self.lock() {
+            let pid = process.borrow().as_ref().map(|process| process.identity.pid);
+            containers.push(WatchedContainer { alloc: *alloc, id: id.clone(), pid });
+        }
+        containers
+    }
+}
+
 /// Follows a container's main process. Dropping it ends that.
 #[derive(Debug)]
 pub(super) struct ProcessWatch {
@@ -59,6 +98,7 @@ impl ProcessWatch {
     /// Starts to watch. If `needs_exit_code`, the engine gets some time to come back after the exit.
     pub(super) fn start(engine: &Arc<Engine>, alloc: AllocId, container: &str, needs_exit_code: bool) -> Self {
         let (found, process) = watch::channel(None);
+        engine.watches.lock().insert(alloc, (container.to_owned(), process.clone()));
         let patience = if needs_exit_code { CALL_TIMEOUT } else { Duration::ZERO };
         let mut task = JoinSet::new();
         task.spawn(follow(Arc::clone(engine), alloc, container.to_owned(), patience, found));
@@ -89,10 +129,16 @@ async fn follow(
     found.send_replace(engine.load_main_process(alloc).await.filter(|process| process.container == container));
     let mut seen_at = Instant::now();
     loop {
-        let is_running = found.borrow().as_ref().map(|process| process.identity.is_alive());
-        if is_running == Some(true) {
+        let identity = found.borrow().as_ref().map(|process| process.identity.clone());
+        let is_running = identity.as_ref().map(Identity::is_alive);
+        if is_running == Some(true)
+            && let Some(identity) = &identity
+        {
+            tokio::join!(sleep(POLL), wait_for_exit(identity));
             seen_at = Instant::now();
-        } else if let Some(answer) = engine.find_main_process(&container).await {
+            continue;
+        }
+        if let Some(answer) = engine.find_main_process(&container).await {
             // A container that a user has restarted has a new process.
             match answer {
                 Some(process) => {
@@ -112,6 +158,22 @@ async fn follow(
     }
 }
 
+/// Waits for a process to exit, at no cost. Returns at once if the kernel cannot report that, as before Linux 5.3.
+async fn wait_for_exit(identity: &Identity) {
+    let Some(descriptor) = open_pidfd(identity.pid) else { return };
+    // The id may have passed to another process before the descriptor was opened.
+    if identity.is_alive() {
+        let _caller_checks = descriptor.readable().await;
+    }
+}
+
+fn open_pidfd(pid: u32) -> Option<AsyncFd<OwnedFd>> {
+    let pid = rustix::process::Pid::from_raw(pid.try_into().ok()?)?;
+    let descriptor = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+    // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped.
+    unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }.ok()
+}
+
 impl Engine {
     /// Asks for a container's main process. The outer `None` means that the engine does not answer, and the inner one
     /// that the agent sees no such process.
@@ -121,9 +183,45 @@ impl Engine {
         let identity = pid.and_then(|pid| Identity::of(pid).ok()).filter(|identity| {
             // An engine in another pid namespace reports other ids.
             let groups = std::fs::read(format!("/proc/{}/cgroup", identity.pid)).unwrap_or_default();
-            String::from_utf8_lossy(&groups).contains(container)
+            String::from_utf8_lossy(&groups).contains(container) && identity.is_alive()
         });
         let stop_signal = details.config.and_then(|config| config.stop_signal).filter(|name| !name.is_empty());
         Some(identity.map(|identity| MainProcess { container: container.to_owned(), identity, stop_signal }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::process::Command;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn wait_ends_with_the_exit_and_ignores_a_process_that_reuses_the_id() {
+        let mut child = Command::new("sleep").arg("600").spawn().unwrap();
+        let identity = Identity::of(child.id()).unwrap();
+        let earlier = Identity { start: identity.start - 1, ..identity.clone() };
+        let mut exit = pin!(wait_for_exit(&identity));
+        let is_waiting = exit.as_mut().now_or_never().is_none();
+        let is_earlier_gone = wait_for_exit(&earlier).now_or_never().is_some();
+        child.kill().unwrap();
+
+        assert!(is_waiting);
+        assert!(is_earlier_gone);
+        timeout(CALL_TIMEOUT, exit).await.expect("a zombie has exited");
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn container_is_listed_until_its_watch_ends() {
+        let watches = Watches::default();
+        let (found, process) = watch::channel(None);
+        watches.lock().insert(AllocId(7), ("0f".to_owned(), process));
+        assert_eq!(watches.list().len(), 1);
+        drop(found);
+        assert!(watches.list().is_empty());
     }
 }

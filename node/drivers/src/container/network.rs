@@ -23,6 +23,7 @@ use bollard::query_parameters::InspectNetworkOptions;
 pub use cleanup::remove_docker_networks;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::FaultKind;
 use dunlin_network::{NetworkMap, gateway, subnet_of};
 use ipnet::Ipv4Net;
 pub use tag::NameTag;
@@ -189,6 +190,23 @@ impl Engine {
         self.provide_network(&docker, subnet).await.map(drop)
     }
 
+    /// Tries again to replace the networks that predate an upgrade of the engine. That works once they are empty.
+    pub(crate) async fn renew_outdated_networks(&self) {
+        let (Ok(link), Ok(docker)) = (self.link(), self.client()) else { return };
+        let Some(map) = link.applied.borrow().clone() else { return };
+        let own = map.hosts.get(&link.node).into_iter().flat_map(|host| &host.subnets);
+        let own: Vec<Ipv4Net> = own.copied().collect();
+        for subject in self.faults.list_subjects(FaultKind::NETWORK_OUTDATED) {
+            let Some(subnet) = subject.parse().ok().filter(|subnet| own.contains(subnet)) else {
+                self.faults.clear(FaultKind::NETWORK_OUTDATED, &subject);
+                continue;
+            };
+            if let Err(why) = self.provide_network(&docker, subnet).await {
+                tracing::debug!(why, "cannot replace an outdated network");
+            }
+        }
+    }
+
     /// Returns the name of a subnet's Docker network, which it creates if need be.
     async fn provide_network(&self, docker: &Docker, subnet: Ipv4Net) -> Result<String, String> {
         let link = self.link()?;
@@ -214,6 +232,8 @@ impl Engine {
             Err(error) if status(&error) == Some(404) => true,
             Err(error) => return Err(refused(error)),
         };
+        let is_outdated = needs_mode && !is_missing;
+        self.faults.record(FaultKind::NETWORK_OUTDATED, &subnet.to_string(), is_outdated.then_some(OUTDATED));
         if is_missing {
             self.check_for_network().await.map_err(|why| format!("{why}; restart the agent with --network off"))?;
             call(docker.create_network(network_request(link, subnet, needs_mode))).await.map_err(refused)?;

@@ -9,7 +9,6 @@ use bollard::models::{
 };
 use dunlin_gossip::model::{BlockIo, ContainerOption, CpuScheduling, EngineDevices, HostDevice, StackName, Ulimit};
 
-use super::logging;
 use super::resolv::bind_file;
 use super::volumes;
 
@@ -60,7 +59,6 @@ fn set_one(
         O::Mounts(mounts) => volumes::set(mounts, stack, host),
         O::Subpaths(subpaths) => volumes::set_subpaths(subpaths, host),
         O::Annotations(settings) => host.annotations = Some(settings.into_iter().collect()),
-        O::Logging(settings) => host.log_config = Some(logging::config(settings)),
         O::HostNetwork => set_network_without_ports("host", body, host),
         O::NoNetwork => set_network_without_ports("none", body, host),
         // The pull code reads this option.
@@ -84,10 +82,10 @@ fn set_one(
         O::EngineDevices(all) => host.device_requests.get_or_insert_default().extend(all.into_iter().map(request)),
         O::EngineSocket => host.mounts.get_or_insert_default().push(socket(engine)),
         O::IpcMode(mode) => host.ipc_mode = Some(mode),
-        // The modules `configs`, `shipments`, `dns`, `hooks` and `peers` apply these.
+        // The modules `configs`, `shipments`, `dns`, `hooks`, `logging` and `peers` apply these.
         O::Configs(_) | O::Secrets(_) | O::Shipments(_) => {}
         O::DnsServers(_) | O::DnsSearch(_) | O::DnsOptions(_) => {}
-        O::PostStart(_) | O::PreStop(_) => {}
+        O::PostStart(_) | O::PreStop(_) | O::Logging(_) => {}
         O::NetworkOf(_) | O::PidOf(_) | O::IpcOf(_) | O::VolumesFrom(_) | O::SharesVolumes => {}
         // The core times health checks.
         O::StartInterval(_) => {}

@@ -59,7 +59,6 @@ impl Engine {
         }
         let names = self.resolvers.conf_for_container(spec.alloc, &spec.replica.service.stack, own);
         if let Some(names) = names.filter(|_| asks_this_node) {
-            let names = settings.apply(names);
             if is_attached {
                 // The engine's own server at 127.0.0.11, which many nginx configurations name, then forwards to ours.
                 body.host_config.get_or_insert_default().dns = Some(names.servers.clone());
@@ -116,7 +115,6 @@ impl Engine {
         options: &[ContainerOption],
     ) {
         let names = self.resolvers.conf_for_running_container(alloc, stack, options);
-        let names = names.map(|names| DnsSettings::of(options).apply(names));
         let (Some(names), dir) = (names, self.dirs.attempt(alloc, attempt)) else { return };
         let write = move || match dir.join(mounts::RESOLV_FILE).exists()
             && !is_changed_by_container(&dir)?
@@ -144,11 +142,11 @@ fn write_and_remember(dir: &Path, text: &str) -> io::Result<()> {
     fs::write(dir.join(LAST_WRITTEN), text)
 }
 
-/// True if `names` has a second server, or its first differs from the file's, whose network may be gone.
+/// True unless `names` would take the second server from a file whose first one stays.
 fn is_better(dir: &Path, names: &ResolvConf) -> bool {
-    let first = |text: &str| resolv_conf::servers(text).first().copied();
-    let has_moved = |written: String| first(&written) != first(&names.to_string());
-    names.servers.len() > 1 || fs::read_to_string(dir.join(mounts::RESOLV_FILE)).is_ok_and(has_moved)
+    let servers = resolv_conf::servers(&names.to_string());
+    let written = resolv_conf::servers(&fs::read_to_string(dir.join(mounts::RESOLV_FILE)).unwrap_or_default());
+    servers.len() >= written.len() || servers.first() != written.first()
 }
 
 fn is_changed_by_container(dir: &Path) -> io::Result<bool> {

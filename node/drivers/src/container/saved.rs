@@ -38,9 +38,10 @@ pub(crate) struct Running {
 
 /// The options of a container that matter after its start.
 pub(crate) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> {
-    use ContainerOption::{DnsOptions, DnsSearch, DnsServers, PreStop};
-    let is_needed =
-        |option: &&ContainerOption| matches!(option, DnsServers(_) | DnsSearch(_) | DnsOptions(_) | PreStop(_));
+    use ContainerOption::{DnsOptions, DnsSearch, DnsServers, HostNetwork, PreStop};
+    let is_needed = |option: &&ContainerOption| {
+        matches!(option, DnsServers(_) | DnsSearch(_) | DnsOptions(_) | HostNetwork | PreStop(_))
+    };
     spec.workload.options().iter().filter(is_needed).cloned().collect()
 }
 

@@ -9,6 +9,7 @@
 mod guarding;
 mod live;
 mod output;
+mod reports;
 mod restarted;
 
 use std::net::IpAddr;
@@ -24,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::CALL_TIMEOUT;
-use super::engine::{ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
+use super::engine::{ContainerInfo, CreateError, Engine, RETRY_PAUSE, State, list_pulled};
 use super::guard::{self, GuardNews, Guards, Lease};
 use super::hooks;
 use super::main_process::ProcessWatch;
@@ -54,6 +55,8 @@ pub(crate) struct ContainerTask {
     needs_guard: bool,
     /// Kills the containers of ended runs if a user starts them.
     ended_watch: JoinSet<()>,
+    /// Reports the facts about an adopted container.
+    inspection: JoinSet<()>,
     forget: bool,
     /// Another node's name server. When it changes, the container's `resolv.conf` is updated.
     name_servers: watch::Receiver<Option<IpAddr>>,
@@ -88,6 +91,7 @@ impl ContainerTask {
             unconfirmed_exit: None,
             needs_guard: false,
             ended_watch: JoinSet::new(),
+            inspection: JoinSet::new(),
             forget: false,
             name_servers,
         }
@@ -152,6 +156,9 @@ impl ContainerTask {
 
     /// Runs until the allocation is forgotten or the drivers are dropped.
     pub(crate) async fn run(mut self, mut commands: Inbox, retire: impl Fn(AllocId, &Inbox) -> bool + Send) {
+        if let Some(live) = &self.live {
+            self.inspection = self.report_adopted(live.attempt, &live.id);
+        }
         loop {
             if self.forget && self.live.is_none() {
                 self.remove_all().await;
@@ -265,6 +272,7 @@ impl ContainerTask {
     /// Creates and starts a container. Returns none if the start was cancelled.
     async fn launch(&mut self, spec: &StartSpec, commands: &mut Inbox) -> Result<Option<Live>, StartFailure> {
         if let Some(running) = self.remove_previous(spec.attempt).await? {
+            self.inspection = self.report_adopted(running.attempt, &running.id);
             return Ok(Some(self.track(running).await));
         }
         let mut lease = spec.lease.map(Lease::new);
@@ -273,7 +281,10 @@ impl ContainerTask {
             Some(applied) => applied?,
             None => return Ok(None),
         }
-        match self.await_or_cancel(engine.fetch_files(&spec.workload), spec.attempt, &mut lease, commands).await {
+        let pulled = list_pulled(&spec.workload);
+        let files =
+            engine.report_pulls(self.alloc, pulled.clone(), self.events.clone(), engine.fetch_files(&spec.workload));
+        match self.await_or_cancel(files, spec.attempt, &mut lease, commands).await {
             Some(fetched) => fetched?,
             None => return Ok(None),
         }
@@ -282,10 +293,9 @@ impl ContainerTask {
             Err(CreateError::Failed(failure)) => return Err(failure),
             Err(CreateError::NoImage) => {
                 let Workload::Docker(image) = &spec.workload else { return Err(StartFailure::NoDriver) };
-                match self
-                    .await_or_cancel(engine.pull(&image.image, image.may_pull()), spec.attempt, &mut lease, commands)
-                    .await
-                {
+                let pull = engine.pull(&image.image, image.may_pull());
+                let pull = engine.report_pulls(self.alloc, pulled, self.events.clone(), pull);
+                match self.await_or_cancel(pull, spec.attempt, &mut lease, commands).await {
                     Some(pulled) => pulled?,
                     None => return Ok(None),
                 }
@@ -334,6 +344,7 @@ impl ContainerTask {
         lease: &mut Option<Lease>,
         commands: &mut Inbox,
     ) -> Result<bool, StartFailure> {
+        self.report_new(id, spec).await?;
         let engine = Arc::clone(&self.engine);
         // While the engine created the container, its claim may have been lost or its lease extended.
         let connected = self.await_or_cancel(engine.connect_client(id, spec), spec.attempt, lease, commands).await;

@@ -21,6 +21,7 @@ use dunlin_gossip::model::{
 use super::arrivals::Arrival;
 use super::calls::{call, describe_error, status};
 use super::engine::{Engine, with_default_tag};
+use super::implicit::is_made_by_holder;
 use super::offers::locate;
 use super::old_data::check_old_copies;
 use super::report::is_local;
@@ -348,6 +349,7 @@ impl Engine {
         // A volume with a device keeps its data there, not in the engine's folder.
         let has_data = is_own && !volume.options.contains_key("device") && spec.data.contains(&name);
         match call(docker.inspect_volume(&name.0)).await {
+            Ok(found) if has_data && is_made_by_holder(&found).await => Some(self.mark_missing(&name).await),
             Ok(found) => {
                 if let Some(starts) = self.new_volumes().get_mut(&name.0) {
                     starts.insert(spec.alloc);

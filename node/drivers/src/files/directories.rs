@@ -106,7 +106,7 @@ impl AllocDirs {
     }
 
     /// True if `work` is a real directory, which is the layout of older releases.
-    fn has_private_directory(&self, alloc: AllocId) -> bool {
+    pub(super) fn has_private_directory(&self, alloc: AllocId) -> bool {
         self.work(alloc).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
     }
 

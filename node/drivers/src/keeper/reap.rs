@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dunlin_data::ControlGroup;
+use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getpgid};
 
 use super::record::{Identity, ProcStat};
@@ -25,9 +27,15 @@ pub fn children(of: u32) -> Vec<u32> {
     processes().filter(|pid| ProcStat::read(*pid).is_ok_and(|stat| stat.parent == of)).collect()
 }
 
-/// All descendants of a process, except zombies.
-#[must_use]
-pub(crate) fn descendants(of: u32) -> Vec<u32> {
+/// All descendants of this process, except zombies.
+fn descendants() -> Vec<u32> {
+    // Most workloads leave no process behind. If each keeper read all of `/proc`, the cost of stopping many workloads
+    // would grow with the square of their number.
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT | WaitPidFlag::__WALL;
+    if waitid(Id::All, flags) == Err(Errno::ECHILD) {
+        return Vec::new();
+    }
+
     let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     let mut dead = Vec::new();
     for pid in processes() {
@@ -39,7 +47,7 @@ pub(crate) fn descendants(of: u32) -> Vec<u32> {
         }
     }
     let mut found = Vec::new();
-    let mut open = vec![of];
+    let mut open = vec![std::process::id()];
     while let Some(parent) = open.pop() {
         for child in children.remove(&parent).unwrap_or_default() {
             open.push(child);
@@ -54,7 +62,7 @@ pub(crate) fn descendants(of: u32) -> Vec<u32> {
 /// Sends SIGKILL to every descendant of this process and to every process in these groups.
 pub(crate) fn kill_descendants(groups: &[PathBuf]) {
     cgroup::kill_all(groups);
-    for pid in descendants(std::process::id()) {
+    for pid in descendants() {
         send(pid, Signal::SIGKILL);
     }
 }
@@ -62,7 +70,7 @@ pub(crate) fn kill_descendants(groups: &[PathBuf]) {
 /// Signals every descendant of this process that is not in the process group of `leader`.
 pub(crate) fn signal_outside_group(leader: u32, signal: Signal) {
     let group_of = |pid: u32| u32::try_from(getpgid(Some(Pid::from_raw(pid.try_into().ok()?))).ok()?.as_raw()).ok();
-    for pid in descendants(std::process::id()) {
+    for pid in descendants() {
         if group_of(pid).is_some_and(|group| group != leader) {
             send(pid, signal);
         }

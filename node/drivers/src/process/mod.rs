@@ -26,7 +26,7 @@ use super::process::link::{Link, try_lock};
 use super::{Drivers, ports, signal};
 use crate::blocking::blocking;
 use crate::keeper::reap::ALLOC_VARIABLE;
-use crate::keeper::record::{self, KeepSpec, SPEC, VERSION_WITH_LEASE, VERSION_WITH_USER};
+use crate::keeper::record::{self, Identity, KeepSpec, SPEC, VERSION_WITH_LEASE, VERSION_WITH_USER};
 use crate::keeper::{RunAs, mounts};
 use crate::resolv_conf::{RESOLV_CONF, ResolvConf};
 use crate::resolvers::Resolvers;
@@ -223,7 +223,9 @@ pub(super) fn spawn(keeper: &Path, what: &str, dir: &Path, lock: std::fs::File) 
         .stdout(Stdio::from(std::os::fd::OwnedFd::from(theirs)))
         .stderr(Stdio::from(errors))
         .spawn()?;
+    // Until the child is reaped, no other process can have its id.
+    let identity = child.id().and_then(|pid| Identity::of(pid).ok());
     // This task reaps the child. If the agent exits first, the child's new parent does.
     tokio::spawn(async move { child.wait().await });
-    Ok(Link::new(UnixStream::from_std(ours)?))
+    Ok(Link::new(UnixStream::from_std(ours)?, identity))
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use dunlin_core::contract::{DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::millis;
+use dunlin_host::patience::{self, Patience};
 use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -26,8 +27,11 @@ use crate::keeper::reap::{kill_orphans, signal_group};
 use crate::keeper::record::{self, EXIT, ExitRecord, KeepSpec, SPEC, STARTED, StartRecord};
 use crate::{TaskCommand, cgroup, ports, signal};
 
-/// How long a keeper has to report that the workload started or failed.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a keeper has to report that the workload started or failed. A keeper that dies is noticed at once, so only
+/// a slow host needs this time, and there a second start would be no quicker. A guess.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the keeper of a workload with a lease has to report its start. The lease's safety rests on this bound.
+const LEASED_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a disconnected keeper, or for killed orphans, to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A stop becomes a kill this long after its grace period.
@@ -42,12 +46,14 @@ const YEAR: Duration = Duration::from_secs(31_536_000);
 struct Live {
     attempt: u32,
     dir: PathBuf,
+    /// True if the workload holds a lease.
+    is_leased: bool,
     /// None while the keeper cannot be reached.
     link: Option<Link>,
     /// The deadline for the exit, once a stop was requested.
     stop_by: Option<Instant>,
-    /// True if the keeper has not replied since it was asked to kill the workload.
-    unanswered: bool,
+    /// Set while the keeper has not replied since it was asked to kill the workload.
+    unanswered: Option<Patience>,
     /// Set once the keeper is gone: the task that kills leftover processes and then returns the exit status.
     ending: Option<JoinHandle<std::io::Result<Exit>>>,
 }
@@ -83,8 +89,18 @@ enum ConnectResult {
 }
 
 impl Live {
-    const fn new(attempt: u32, dir: PathBuf) -> Self {
-        Self { attempt, dir, link: None, stop_by: None, unanswered: false, ending: None }
+    const fn new(attempt: u32, dir: PathBuf, is_leased: bool) -> Self {
+        Self { attempt, dir, is_leased, link: None, stop_by: None, unanswered: None, ending: None }
+    }
+
+    const fn start_timeout(&self) -> Duration {
+        if self.is_leased { LEASED_START_TIMEOUT } else { START_TIMEOUT }
+    }
+
+    /// True if a keeper that has not answered a kill request gets more time. The keeper of a workload with a lease gets
+    /// none, because the lease's safety rests on a bounded stop.
+    fn should_wait_for_keeper(&mut self, pid: u32) -> bool {
+        !self.is_leased && self.unanswered.as_mut().is_some_and(|patience| patience.should_wait(pid))
     }
 
     /// Retries connecting while the keeper is alive, since it may not be listening yet.
@@ -162,7 +178,7 @@ impl Runner {
     /// its task finds out later. So an unresponsive keeper or an unkillable process blocks no other allocation.
     pub(crate) async fn adopt(exec: Arc<ProcessDriver>, found: ProcessAttempt, until: Instant) -> AdoptedProcess {
         let ProcessAttempt { alloc, attempt, .. } = found;
-        let mut live = Live::new(attempt, exec.dirs.attempt(alloc, attempt));
+        let mut live = Live::new(attempt, exec.dirs.attempt(alloc, attempt), found.spec.lease.is_some());
         let mut runner = Self::new(exec, alloc);
         let exit = match live.connect(until).await {
             ConnectResult::Connected(link) => {
@@ -287,10 +303,11 @@ impl Runner {
             .map_err(|error| StartFailure::Other(error.to_string()))
             .flatten()?;
         let keeper = self.exec.keeper.display();
-        let mut live = Live::new(attempt, dir);
+        let mut live = Live::new(attempt, dir, is_leased);
+        let time_limit = live.start_timeout();
         let failure = match self.exec.spawn_keeper(&live.dir, lock) {
             Err(error) => format!("its keeper {keeper} could not be started: {error}"),
-            Ok(mut link) => match timeout_at(Instant::now() + START_TIMEOUT, link.next()).await {
+            Ok(mut link) => match timeout_at(Instant::now() + time_limit, link.next()).await {
                 // The binary may have been replaced by an older release.
                 Ok(Some(Reply::Status(status))) if is_leased && status.lease.is_none() => {
                     let _asked = link.send(Request::Kill).await;
@@ -308,8 +325,8 @@ impl Runner {
                 Ok(Some(Reply::Exited(exit))) => format!("it ended before it was said to run: {exit:?}"),
                 Ok(None) => format!("its keeper {keeper} ended at once: see {}/keeper.err", live.dir.display()),
                 Err(_) => {
-                    signal_keeper(&live.dir, Signal::SIGKILL);
-                    format!("its keeper {keeper} did not answer within {START_TIMEOUT:?}")
+                    link.kill_spawned();
+                    format!("its keeper {keeper} did not answer within {time_limit:?}")
                 }
             },
         };
@@ -340,7 +357,7 @@ impl Runner {
     async fn on_event(&mut self, event: KeeperEvent) {
         let Some(live) = self.live.as_mut() else { return };
         match event {
-            KeeperEvent::Message(Reply::Status(_)) => live.unanswered = false,
+            KeeperEvent::Message(Reply::Status(_)) => live.unanswered = None,
             KeeperEvent::Message(Reply::Exited(exit)) => self.on_exit(exit).await,
             KeeperEvent::Message(Reply::Failed(_)) => self.on_exit(Exit::Lost).await,
             KeeperEvent::Reconnected(link) => live.link = Some(link),
@@ -370,17 +387,25 @@ impl Runner {
         self.exec.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
     }
 
-    /// Kills the workload after its stop deadline. If the keeper does not reply to that either, kills the keeper. The
-    /// agent then kills the workload itself.
+    /// Kills the workload after its stop deadline. If the keeper does not reply to that either, the agent kills the
+    /// workload itself, and also the keeper unless the host is only slow and the workload holds no lease.
     async fn on_overdue(&mut self) {
         let Some(live) = self.live.as_mut() else { return };
         live.stop_by = Some(Instant::now() + EXIT_TIMEOUT);
-        if live.unanswered {
-            tracing::warn!(alloc = %self.alloc, "killing an unresponsive keeper");
-            signal_keeper(&live.dir, Signal::SIGKILL);
+        if live.unanswered.is_some() {
+            let Ok(Some(StartRecord { keeper, workload, .. })) = record::read(&live.dir, STARTED) else { return };
+            if workload.is_alive() {
+                signal_group(workload.pid, Some(Signal::SIGKILL));
+            }
+            if live.should_wait_for_keeper(keeper.pid) {
+                live.stop_by = Some(Instant::now() + patience::POLL);
+            } else {
+                tracing::warn!(alloc = %self.alloc, "killing an unresponsive keeper");
+                signal_keeper(&live.dir, Signal::SIGKILL);
+            }
             return;
         }
-        live.unanswered = true;
+        live.unanswered = Some(Patience::default());
         if !live.send(Request::Kill).await {
             signal_keeper(&live.dir, Signal::SIGTERM);
         }
@@ -439,5 +464,27 @@ fn signal_keeper(dir: &Path, signal: Signal) {
     {
         // The keeper is the leader and only member of its process group.
         signal_group(keeper.pid, Some(signal));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn new_unanswered(is_leased: bool) -> Live {
+        Live { unanswered: Some(Patience::default()), ..Live::new(1, PathBuf::new(), is_leased) }
+    }
+
+    #[test]
+    fn slow_keeper_gets_extra_time_only_without_a_lease() {
+        let running = std::process::id();
+        assert!(new_unanswered(false).should_wait_for_keeper(running));
+        assert!(!new_unanswered(true).should_wait_for_keeper(running));
+    }
+
+    #[test]
+    fn keeper_with_a_lease_has_ten_seconds_to_start() {
+        assert_eq!(new_unanswered(true).start_timeout(), Duration::from_secs(10));
+        assert_eq!(new_unanswered(false).start_timeout(), START_TIMEOUT);
     }
 }

@@ -43,7 +43,7 @@ async fn next(events: &mut mpsc::Receiver<DriverEvent>) -> DriverEvent {
     loop {
         let event = tokio::time::timeout(TIMEOUT, events.recv()).await;
         match event.expect("no event in time").expect("drivers ended") {
-            DriverEvent::Used { .. } => {}
+            DriverEvent::Used { .. } | DriverEvent::Pulling { .. } | DriverEvent::Inspected { .. } => {}
             event => return event,
         }
     }

@@ -64,6 +64,7 @@ pub(crate) const TESTS: &[(&str, fn())] = &[
     ("process_has_own_resolv_conf", mounts::process_has_own_resolv_conf),
     ("process_runs_as_its_user", || block_on(user::process_runs_as_its_user())),
     ("hanging_probes_do_not_block_others", || block_on(hanging_probes_do_not_block_others())),
+    ("probe_without_turn_is_unknown_only_once", || block_on(probe_without_turn_is_unknown_only_once())),
     ("other_node_does_not_adopt_process", || block_on(other_node_does_not_adopt_process())),
     ("adoption_works_with_long_data_path", || block_on(adoption_works_with_long_data_path())),
     ("command_before_adoption_is_queued", || block_on(command_before_adoption_is_queued())),
@@ -530,6 +531,25 @@ async fn hanging_probes_do_not_block_others() {
     assert_eq!(host.event().await, passed);
 }
 
+async fn probe_without_turn_is_unknown_only_once() {
+    let mut host = Host::new().await;
+    host.run(1, "exec sleep 600").await;
+    for token in 1..=64 {
+        let probe = Probe::Command(["/bin/sh", "-c", "echo >> turns; exec sleep 60"].map(String::from).to_vec());
+        let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let timeout = 2 * TIMEOUT;
+        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, is_at_container: false, timeout });
+        host.drivers.command(DriverCommand::Probe { alloc: alloc(), token, trial });
+    }
+    let turns = host.dir.join(format!("allocs/{}/work/turns", alloc()));
+    until_true("all turns to be taken", TIMEOUT, async || std::fs::read(&turns).is_ok_and(|all| all.len() == 64)).await;
+
+    assert_eq!(host.probe(99, "true", Duration::from_millis(50)).await, ProbeOutcome::Unknown);
+    assert_eq!(host.probe(100, "true", TIMEOUT / 2).await, ProbeOutcome::Passed, "the next probe needs no turn");
+    host.stop("KILL", TIMEOUT);
+    host.exit(1).await;
+}
+
 async fn command_probe_runs_in_process_environment() {
     let mut host = Host::new().await;
     host.run(1, "touch here; echo ready; while :; do sleep 0.01; done").await;
@@ -537,7 +557,14 @@ async fn command_probe_runs_in_process_environment() {
     assert_eq!(host.probe(1, "test -e here && test $GREETING = hello", TIMEOUT).await, ProbeOutcome::Passed);
     let sad = ProbeOutcome::Failed("the command exited with code 2: not well".into());
     assert_eq!(host.probe(2, "echo fine; echo not well >&2; exit 2", TIMEOUT).await, sad);
-    let slow = host.probe(3, "echo $$ > pid; sleep 60", Duration::from_millis(200)).await;
+    let mut slow = ProbeOutcome::Unknown;
+    // On a busy machine, the probe may begin too late to count.
+    for _ in 0..20 {
+        slow = host.probe(3, "echo $$ > pid; sleep 60", Duration::from_millis(200)).await;
+        if slow != ProbeOutcome::Unknown {
+            break;
+        }
+    }
     assert!(matches!(&slow, ProbeOutcome::Failed(text) if text.contains("no answer within")), "{slow:?}");
     let pid = std::fs::read_to_string(host.dir.join(format!("allocs/{}/work/pid", alloc()))).unwrap();
     until_true("the end of the probe", TIMEOUT, async || !runs(pid.trim())).await;

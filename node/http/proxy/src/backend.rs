@@ -22,6 +22,7 @@ use crate::body::RequestBody;
 use crate::connection::{LocalExecutor, Transport};
 use crate::headers::split_host;
 use crate::limits::{MAX_BUFFER, MAX_HEAD};
+use crate::reach::Reach;
 use crate::tls;
 
 /// The time for a connection. It allows one lost SYN.
@@ -70,6 +71,7 @@ pub(crate) struct Backend {
     pub(crate) avoided_until: Cell<Option<Instant>>,
     /// The requests on new connections that it has dropped since its last response.
     pub(crate) unanswered: Cell<u32>,
+    pub(crate) reach: RefCell<Reach>,
     /// The unused connections, each with the time of its last use, oldest first.
     idle: RefCell<VecDeque<(http1::SendRequest<RequestBody>, Sni, Instant)>>,
     shared: RefCell<Vec<(SharedSender, Sni)>>,
@@ -91,6 +93,7 @@ impl Backend {
             cookie: dunlin_gossip::id::hex(&digest.as_ref()[..8]),
             avoided_until: Cell::default(),
             unanswered: Cell::default(),
+            reach: RefCell::default(),
             idle: RefCell::default(),
             shared: RefCell::default(),
             is_abandoned: Cell::default(),
@@ -193,16 +196,18 @@ impl Backend {
         Ok(Sender::Http1(sender, sni))
     }
 
+    /// Opens a connection to a replica, and closes it without a request.
+    pub(crate) async fn try_connection(&self) -> io::Result<()> {
+        let Target::Replica { address, mark, .. } = self.target else { return Ok(()) };
+        tokio::time::timeout(CONNECT_TIMEOUT, connect_to_replica(address, mark)).await?.map(drop)
+    }
+
     async fn dial(&self, sni: Sni, is_http2: bool) -> io::Result<Box<dyn Transport>> {
         let (stream, secured) = match &self.target {
             Target::Replica { address, protocol, mark } => {
-                let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-                if let Some(mark) = mark {
-                    SockRef::from(&socket).set_mark(*mark)?;
-                }
                 let secured = (*protocol == Protocol::Https).then(|| tls::connect_to_replica(is_http2));
                 let name = sni.unwrap_or_else(|| ServerName::from(address.ip()));
-                (socket.connect(*address).await?, secured.zip(Some(name)))
+                (connect_to_replica(*address, *mark).await?, secured.zip(Some(name)))
             }
             Target::Outside(Origin { is_tls, host, port }) => {
                 let name = ServerName::try_from(host.to_string()).map_err(io::Error::other)?;
@@ -216,4 +221,12 @@ impl Backend {
             None => Box::new(stream),
         })
     }
+}
+
+async fn connect_to_replica(address: SocketAddr, mark: Option<u32>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(mark) = mark {
+        SockRef::from(&socket).set_mark(mark)?;
+    }
+    socket.connect(address).await
 }

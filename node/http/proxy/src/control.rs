@@ -99,6 +99,8 @@ pub(crate) enum Request {
     Count,
     /// The reply is [`FailingRoutes`](dunlin_gossip::model::FailingRoutes).
     ListFailing,
+    /// Starts checks of the replicas that are in doubt. The reply is the [`Doubts`](crate::reach::Doubts) so far.
+    CheckReplicas,
     /// Ends the connections to addresses that are about to move to another host. The reply follows when they are over.
     Quiesce(Vec<IpAddr>),
     /// The reply is the [`Ports`] of a process that has a table and has not retired, and `null` otherwise.

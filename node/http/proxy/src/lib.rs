@@ -9,6 +9,7 @@
 //! | `connection`, `tls`, `framing`, `escape` | serve one connection |
 //! | `router`, `request`, `headers`, `steps`, `passwords`, `forward_auth` | choose a route, and run its middlewares |
 //! | `pool`, `backend` | choose a replica, and keep connections to it |
+//! | `health`, `reach` | notice routes and replicas that keep failing |
 //! | `body`, [`access_log`] | stream bodies, and record each request |
 
 pub mod access_log;
@@ -26,6 +27,7 @@ mod limits;
 mod passwords;
 mod pool;
 mod process;
+mod reach;
 mod request;
 mod router;
 mod steps;

@@ -75,6 +75,10 @@ impl Pool {
         self.serving.replace(serving);
     }
 
+    pub(crate) fn list_serving(&self) -> Vec<Rc<Backend>> {
+        self.serving.borrow().clone()
+    }
+
     /// The next backend in turn, or the one that a cookie names. It is an avoided one, or the one that has just
     /// `failed`, only if there is no other.
     fn choose(&self, cookie: Option<&str>, failed: Option<&Rc<Backend>>, now: Instant) -> Option<Rc<Backend>> {
@@ -184,7 +188,10 @@ async fn attempt(
             Err(error) if may_lack_protocol && error.kind() == ErrorKind::InvalidData => {
                 return Err(Failure::Unanswered);
             }
-            Ok(_) | Err(_) => return avoid(request),
+            Ok(_) | Err(_) => {
+                backend.reach.borrow_mut().doubt();
+                return avoid(request);
+            }
         },
     };
     let outcome = match &mut sender {

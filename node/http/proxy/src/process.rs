@@ -167,6 +167,7 @@ impl Proxy {
                     encode(&Statistics { routes, connections: self.clients.count(), refused: self.clients.refused() })?;
             }
             Request::ListFailing => reply = encode(&self.router.borrow().list_failing(Instant::now()))?,
+            Request::CheckReplicas => reply = encode(&self.router.borrow().check_replicas())?,
             Request::Quiesce(addresses) => self.quiesce(&addresses).await,
             Request::Ports => {
                 let has_table = !self.router.borrow().is_empty();

@@ -13,6 +13,7 @@ use crate::Counters;
 use crate::backend::{Backend, Target};
 use crate::health::Health;
 use crate::pool::Pool;
+use crate::reach::{self, Doubts};
 use crate::steps::Step;
 
 /// A route with its state.
@@ -141,6 +142,15 @@ impl Router {
         let failing = sites
             .filter_map(|it| it.health.get().find_lasting_fault(now).map(|fault| (it.entry.route.hash_name(), fault)));
         FailingRoutes::from_iter(failing).into_iter().take(RouteFault::MAX).collect()
+    }
+
+    pub(crate) fn check_replicas(&self) -> Doubts {
+        let sites = self.by_host.values().flatten().map(|site| &site.0);
+        let served = sites.filter(|site| site.steps.is_some() && !site.entry.route.is_redirect());
+        // Several routes can lead to one replica.
+        let backends: BTreeMap<Target, Rc<Backend>> =
+            served.flat_map(|site| site.pool.list_serving()).map(|it| (it.target.clone(), it)).collect();
+        reach::check(backends.values())
     }
 
     pub(crate) fn count(&self) -> Vec<(String, String, Counters)> {

@@ -17,6 +17,7 @@ use dunlin_routes::Table;
 use serde::de::DeserializeOwned;
 
 use crate::control::{self, Keys, MAX_MESSAGE, Ports, Request, Statistics};
+use crate::reach::Doubts;
 
 /// The beginning of a directory's name once its process has been told to retire.
 const RETIRED: &str = "retired-";
@@ -108,6 +109,15 @@ impl Supervisor {
     #[must_use]
     pub fn list_failing_routes(&self) -> FailingRoutes {
         self.applied.as_ref().and_then(|_| ask(&self.directory, &Request::ListFailing).ok()).unwrap_or_default()
+    }
+
+    /// Has the process try a connection to some replicas. Returns those that are not known to accept one, each with its
+    /// error once it was tried. Call it every few seconds.
+    ///
+    /// # Errors
+    /// If the process does not answer.
+    pub fn check_replicas(&self) -> io::Result<Doubts> {
+        if self.applied.is_some() { ask(&self.directory, &Request::CheckReplicas) } else { Ok(Doubts::new()) }
     }
 
     /// Retires all processes but the one of [`Self::ports`], and deletes the directories of those that have ended. Call

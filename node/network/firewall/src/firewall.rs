@@ -7,6 +7,7 @@ use dunlin_netlink::{SockProtocol, Socket};
 use dunlin_network::{HostPlan, IngressPlan, Pools};
 use ipnet::Ipv4Net;
 
+use crate::bans::{self, Bans, Scope};
 use crate::flows::Sweeper;
 use crate::iptables::{self, LegacyFingerprint, Mode};
 use crate::kernel::nftables::{self, Family};
@@ -87,6 +88,7 @@ pub struct Firewall {
     /// The table that restricts each bridge port to its container's address. `None` if the kernel lacks the `bridge`
     /// family.
     port_table: Option<Table>,
+    bans: Bans,
     sweeper: Sweeper,
     needs_sweep: bool,
     /// The nftables generation at which this node's tables were last found intact.
@@ -136,6 +138,7 @@ impl Firewall {
             postponed_calls: 0,
             ports,
             port_table: is_supported.then_some(port_table),
+            bans: Bans::new(&config),
             sweeper: Sweeper::default(),
             needs_sweep: false,
             intact_at: None,
@@ -182,6 +185,10 @@ impl Firewall {
                 self.proxy_table.stage(guard);
                 self.has_proxy_table = Some(true);
             }
+            // A port must not open before its bans are in force.
+            if self.bans.set_scope(Scope::new(&plan.ingress, &self.facts)) {
+                let _repair_tries_again = self.update_bans();
+            }
         }
         // The plan is in force once its rules filter all packets. `repair` retries and reports the other steps.
         let converged = self.converge();
@@ -204,7 +211,9 @@ impl Firewall {
             self.stage(contents);
         }
         if self.plan.is_some() {
-            self.converge()?;
+            let converged = self.converge();
+            let updated = self.update_bans();
+            converged.and(updated)?;
         }
         Ok(std::mem::take(&mut self.repairs))
     }
@@ -259,14 +268,23 @@ impl Firewall {
             [&mut self.vxlan_table, &mut self.proxy_table, &mut self.table].into_iter().chain(&mut self.port_table)
         {
             if table.load(&mut self.socket)? {
-                // Count this transaction as already seen, so that it does not trigger a check of iptables and
-                // firewalld.
+                // Count this transaction as already seen, so that it does not trigger a check of the other firewalls.
                 generation = generation.wrapping_add(1);
                 self.open_at.iter_mut().for_each(|(seen, _)| *seen = seen.wrapping_add(1));
             }
         }
         self.intact_at = Some(generation);
         Ok(generation)
+    }
+
+    fn update_bans(&mut self) -> Result<(), Error> {
+        if self.bans.update(&self.config, &mut self.socket)? {
+            // Count this transaction as already seen, or it would trigger the next read of all rules.
+            for seen in self.intact_at.iter_mut().chain(self.open_at.as_mut().map(|(seen, _)| seen)) {
+                *seen = seen.wrapping_add(1);
+            }
+        }
+        Ok(())
     }
 
     /// The address to which the VXLAN device's route leads. `None` if the device is to be down.
@@ -347,6 +365,7 @@ impl Firewall {
             *calls -= 1;
             return Ok(());
         }
+        self.bans.record_change();
         let mode = if self.open_at.is_some() || self.retry_in.is_some() { Mode::Repair } else { Mode::Replace };
         let results = [
             (Repair::AcceptRules, iptables::update(&self.config, mode)),
@@ -408,6 +427,7 @@ pub fn remove(config: &Config) -> Result<(), Error> {
         firewalld::close(config, &mut socket),
         remove_vxlan(config, &mut socket),
         proxy_table(config).delete(&mut socket),
+        bans::table(config).delete(&mut socket),
         Table::new(Family::Bridge, &config.table).delete(&mut socket),
         Table::new(Family::Inet, &config.table).delete(&mut socket),
     ];

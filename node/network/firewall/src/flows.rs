@@ -123,8 +123,10 @@ impl Judge<'_> {
         // A remote client can connect before gossip announces it. So it counts as gone only if it was live earlier.
         let was_known =
             is_local(self.plan, flow.client) || self.earlier_live.is_none_or(|earlier| earlier.contains(&flow.client));
+        // A client from outside may be in a network that overlaps the pool.
+        let was_container = was_known && flow.mark != marks::FROM_OUTSIDE && !marks::is_wrapped(flow.mark);
         let has_local_end = is_local(self.plan, flow.client) || is_local(self.plan, flow.server);
-        has_local_end && (self.is_gone(flow.server) || was_known && self.is_gone(flow.client))
+        has_local_end && (self.is_gone(flow.server) || was_container && self.is_gone(flow.client))
     }
 
     fn is_gone(&self, address: Ipv4Addr) -> bool {

@@ -14,12 +14,12 @@ use crate::rules::PERMITTED_MARK;
 use crate::{Config, Error};
 
 /// The chain for user rules. The engine preserves these rules, and evaluates them before its own.
-const DOCKER_USER: &str = "DOCKER-USER";
+pub(crate) const DOCKER_USER: &str = "DOCKER-USER";
 
 /// One of the four rule sets that iptables programs manage. A host may use several at once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backend {
-    is_ipv6: bool,
+    pub(crate) is_ipv6: bool,
     pub(crate) is_legacy: bool,
     /// The names of the programs that print and change rules, the most specific pair first.
     programs: &'static [(&'static str, &'static str)],
@@ -168,7 +168,16 @@ pub(crate) fn update(config: &Config, mode: Mode) -> Result<bool, Error> {
 /// Prints all IPv4 tables of iptables-nft and of iptables-legacy. A backend that cannot be read is skipped.
 pub(crate) fn list_ipv4() -> impl Iterator<Item = (Backend, String)> {
     let ipv4 = BACKENDS.into_iter().filter(|backend| !backend.is_ipv6);
-    ipv4.filter_map(|backend| Some((backend, backend.find_programs()?.0.run(&[], "").ok()?)))
+    ipv4.filter_map(list).filter_map(|(backend, listing)| Some((backend, listing.ok()?)))
+}
+
+/// Prints all IPv4 and IPv6 tables of the backends that are in use.
+pub(crate) fn list_all() -> impl Iterator<Item = (Backend, Result<String, Error>)> {
+    BACKENDS.into_iter().filter_map(list)
+}
+
+fn list(backend: Backend) -> Option<(Backend, Result<String, Error>)> {
+    Some((backend, backend.find_programs()?.0.run(&[], "")))
 }
 
 /// The bytes of `struct ipt_getinfo`.

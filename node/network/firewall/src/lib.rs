@@ -5,10 +5,11 @@
 //! firewalls accept dunlin's traffic. [`Firewall`] drives these modules, and [`diagnose()`] reports what still blocks
 //! traffic. `bridges` sends the frames of dunlin's bridges through the rules, and `engine_rules` watches the engine's
 //! own rules. `vxlan` keeps the device through which cluster ports reach other hosts, and `reroute` keeps connections
-//! that change their entry host.
+//! that change their entry host. `foreign` reads the rules of other programs, and `bans` copies their bans.
 //!
 //! All calls block, and act in the network namespace of the calling thread. The rules outlive the process.
 
+mod bans;
 mod bridges;
 mod config;
 mod diagnose;
@@ -17,6 +18,7 @@ mod error;
 mod firewall;
 mod firewalld;
 mod flows;
+mod foreign;
 mod iptables;
 mod kernel;
 pub mod marks;

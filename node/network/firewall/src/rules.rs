@@ -254,11 +254,16 @@ impl Builder<'_> {
         // that source, so use the pool address.
         postrouting.extend(self.plan.address.map(|own| format!("oifname {tunnel} snat ip to {own}")));
         self.contents.add_base_chain("nat_postrouting", NAT_POSTROUTING, postrouting);
-        // While the tunnel's route is missing, the default route would carry container traffic unencrypted.
+        // Only the subnets in use are routed into the tunnel, and another program may delete their routes. The default
+        // route would carry container traffic unencrypted.
+        let is_cluster_port = ingress::is_marked("ct");
         let leaks = rules![
             "oifname {bridges} accept",
             "oifname {{ {tunnel}, \"lo\" }} accept",
-            "ip saddr {subnets} ip daddr {pool} drop"
+            // The client of a published port may be in a network that overlaps the pools.
+            "ct direction reply ct status dnat ct original ip daddr != {subnets} accept",
+            "ip saddr {subnets} ip daddr {pool} drop",
+            "ct direction original ct status dnat {is_cluster_port} ip daddr {pool} drop",
         ];
         self.contents.add_base_chain("postrouting", FILTER_POSTROUTING, leaks);
     }

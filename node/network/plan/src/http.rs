@@ -116,6 +116,13 @@ pub fn plan_table(map: &NetworkMap, me: NodeId) -> Table {
     Table { entries: entries.collect(), trusted: map.ingress.http.trusted.clone() }
 }
 
+/// The allocation behind each address to which the proxy of node `me` sends the requests of routes.
+#[must_use]
+pub fn list_targets(map: &NetworkMap, me: NodeId) -> BTreeMap<SocketAddr, AllocId> {
+    let replicas = map.ingress.http.routes.iter().flat_map(|mapped| mapped.upstream.replicas(map));
+    replicas.filter_map(|(it, port)| Some((SocketAddr::new(find_address(map, me, it)?, port), it.alloc))).collect()
+}
+
 /// The ports of this host's containers to which the proxies of other hosts connect.
 pub(crate) fn list_own_targets(map: &NetworkMap, me: NodeId) -> impl Iterator<Item = SocketAddrV4> {
     let routes = map.ingress.http.routes.iter();

@@ -41,6 +41,8 @@ pub struct IngressMap {
     pub ports: BTreeMap<Port, Vec<Publication>>,
     /// The numbers of `ports` that a host has given to its agent, to a process or to a binding in the engine.
     pub bound: BTreeSet<(NodeId, Port)>,
+    /// The ports that the engine has bound for this node's containers, each with the number inside its container.
+    pub bindings: BTreeMap<Port, u16>,
     /// The HTTP routes. While there are any, the proxy publishes ports 80 and 443.
     pub http: HttpMap,
 }
@@ -135,6 +137,8 @@ pub struct IngressPlan {
     pub targets: BTreeSet<(Protocol, SocketAddrV4)>,
     /// The listeners that keep a port closed at some address.
     pub yielded_to: BTreeSet<Listener>,
+    /// The ports that the engine has bound for this host's containers, each with the number inside its container.
+    pub bindings: BTreeMap<Port, u16>,
 }
 
 /// A cluster port of one service on one host.
@@ -180,6 +184,7 @@ impl IngressPlan {
         let Some(planner) = Planner::new(map, me) else { return Self::default() };
         let floating = map.ingress.floating.iter().filter(|(_, nodes)| nodes.contains(&me));
         let mut plan = Self { floating: floating.map(|(address, _)| *address).collect(), ..Self::default() };
+        plan.bindings.clone_from(&map.ingress.bindings);
         plan.public_floating = plan.floating.iter().copied().filter(|it| map.ingress.faces_internet(*it)).collect();
         for port in map.ingress.ports.keys() {
             let listeners: Vec<Listener> = listeners.iter().filter(|it| it.port == *port).copied().collect();

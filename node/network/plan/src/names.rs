@@ -28,6 +28,8 @@ pub struct NetworkNames {
     containers: BTreeMap<Ipv4Addr, Asker>,
     /// The processes and host-network containers of this host, by the name of their stack in lower case.
     on_host: BTreeMap<String, Asker>,
+    /// The processes and host-network containers of other hosts, by their host's address and then as in `on_host`.
+    on_peers: BTreeMap<IpAddr, BTreeMap<String, Asker>>,
     /// For each network, the services that each name refers to.
     names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>>,
     /// The service of each container. A container's default host name is the id of its allocation, or of an earlier
@@ -56,8 +58,9 @@ impl NetworkNames {
         let mut on_host = BTreeMap::new();
         let mut names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>> = BTreeMap::new();
         let mut allocations = BTreeMap::new();
+        let mut on_peers: BTreeMap<IpAddr, BTreeMap<String, Asker>> = BTreeMap::new();
         // A host without a subnet has no route to the pools.
-        let has_subnet = map.hosts.get(&me).is_some_and(|host| host.pool_address().is_some());
+        let find_routed = |node: NodeId| map.hosts.get(&node).filter(|host| host.pool_address().is_some());
         for (key, service) in &map.services {
             for replica in &service.replicas {
                 let client = |address| Asker { node: replica.node, address, services: Vec::new() };
@@ -65,9 +68,16 @@ impl NetworkNames {
                     add_service(containers.entry(address).or_insert_with(|| client(Some(address))), key);
                     allocations.insert(replica.alloc, key.clone());
                     allocations.extend(replica.host_name.map(|name| (name, key.clone())));
-                } else if replica.location == Location::Host && replica.node == me && has_subnet {
+                } else if replica.location == Location::Host
+                    && let Some(host) = find_routed(replica.node)
+                {
                     let stack = key.stack.as_str().to_ascii_lowercase();
-                    add_service(on_host.entry(stack).or_insert_with(|| client(None)), key);
+                    let members = if replica.node == me {
+                        &mut on_host
+                    } else {
+                        on_peers.entry(host.service_address).or_default()
+                    };
+                    add_service(members.entry(stack).or_insert_with(|| client(None)), key);
                 }
             }
             let ServiceKey { stack, service: name } = key;
@@ -80,8 +90,12 @@ impl NetworkNames {
                 all.for_each(|name| names.entry(name.to_ascii_lowercase()).or_default().push(key.clone()));
             }
         }
+        // Two agents may share a host, whose own programs are then no peer's.
+        if let Some(own) = map.hosts.get(&me) {
+            on_peers.remove(&own.service_address);
+        }
         let routes = map.ingress.http.private_names().cloned().collect();
-        Self { map, me, routes, search_domains: Vec::new(), containers, on_host, names, allocations }
+        Self { map, me, routes, search_domains: Vec::new(), containers, on_host, on_peers, names, allocations }
     }
 
     /// Sets the search domains that containers get from the host.
@@ -220,8 +234,19 @@ impl MemberNames for NetworkNames {
         self.containers.get(&address)
     }
 
+    fn find_peer_server(&self, client: &Asker) -> Option<Ipv4Addr> {
+        if client.node == self.me {
+            return None;
+        }
+        self.map.hosts.get(&client.node)?.pool_address()
+    }
+
     fn host_members(&self, stack: &str) -> Option<&Asker> {
         self.on_host.get(stack)
+    }
+
+    fn peer_members(&self, address: IpAddr) -> Option<&BTreeMap<String, Asker>> {
+        self.on_peers.get(&address)
     }
 
     fn is_internal(&self, client: &Asker) -> bool {

@@ -159,6 +159,19 @@ impl HostPlan {
         !is_known || self.permits(to, from)
     }
 
+    /// The parts of the pools that the host routes into the tunnel: the peers' subnets, and the whole service pool.
+    /// Without the latter, a container on the host's network would send to a removed service by the default route.
+    ///
+    /// A host without a subnet routes nothing. It may lack one because its own routes overlap the pools.
+    #[must_use]
+    pub fn list_routes(&self) -> Vec<Ipv4Net> {
+        if self.address.is_none() {
+            return Vec::new();
+        }
+        let subnets = self.peers.iter().flat_map(|peer| &peer.subnets).copied();
+        subnets.chain([self.pools.services]).collect()
+    }
+
     /// The subnets of the peers whose nodes are down.
     pub fn down_subnets(&self) -> impl Iterator<Item = Ipv4Net> {
         self.peers.iter().filter(|peer| peer.is_down).flat_map(|peer| &peer.subnets).copied()

@@ -69,7 +69,7 @@ impl Host {
             command: vec![env::current_exe()?.into(), "serve".into()],
             force_user_space,
         })?;
-        tunnel.set_routes(&[IpAddr::from([10, 176, self.number, 1])], &["10.176.0.0/12".parse()?])?;
+        tunnel.set_routes(&[IpAddr::from([10, 176, self.number, 1])], &["10.176.0.0/12".parse()?], &[])?;
         tunnel.set_peers(&[Peer {
             public_key: other.key.public_key(),
             endpoints: vec![([192, 168, 0, other.number], PORT).into()],

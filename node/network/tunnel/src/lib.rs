@@ -32,5 +32,7 @@ pub use error::Error;
 pub use key::{PrivateKey, PublicKey};
 pub use peer::{Peer, PeerStatus, VXLAN_PORT, relay_port};
 pub use process::run;
-pub use routes::{ChosenRoute, HostRoute, find_overlapping_routes, list_unanswered_neighbours, look_up_route};
+pub use routes::{
+    ChosenRoute, HostRoute, find_overlapping_routes, list_gateways, list_unanswered_neighbours, look_up_route,
+};
 pub use tunnel::{Config, DEFAULT_MTU, Repair, Tunnel};

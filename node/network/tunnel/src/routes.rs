@@ -86,6 +86,17 @@ pub fn look_up_route(to: IpAddr) -> io::Result<Option<ChosenRoute>> {
     Ok(Some(ChosenRoute { device: link.name, table, has_gateway: route.has_gateway }))
 }
 
+/// Lists the routers that the host's routes name, those of default routes included.
+///
+/// # Errors
+/// If the kernel does not list its routes.
+pub fn list_gateways() -> io::Result<BTreeSet<IpAddr>> {
+    let gateways = Routing::open()?.0.list(libc::RTM_GETROUTE, &Body::new(&[0; ROUTE_HEADER]), |body| {
+        Attributes::after(ROUTE_HEADER, body).address(libc::RTA_GATEWAY)
+    })?;
+    Ok(gateways.into_iter().collect())
+}
+
 /// Lists the addresses on this host's links for which the kernel has asked by ARP or neighbour discovery, without an
 /// answer so far.
 ///
@@ -132,6 +143,15 @@ struct Route {
     protocol: u8,
 }
 
+/// The wanted addresses and routes of a device.
+#[derive(Debug)]
+pub(crate) struct Layout {
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) subnets: Vec<IpNet>,
+    /// The ranges in which the host's own routes win over `subnets`.
+    pub(crate) pools: Vec<IpNet>,
+}
+
 /// An rtnetlink socket.
 #[derive(Debug)]
 pub(crate) struct Routing(Socket);
@@ -169,16 +189,24 @@ impl Routing {
     }
 
     /// Gives a device exactly these addresses and routes. True if anything had to change.
-    pub(crate) fn configure(&mut self, index: u32, addresses: &[IpAddr], subnets: &[IpNet]) -> io::Result<bool> {
+    pub(crate) fn configure(&mut self, index: u32, layout: &Layout) -> io::Result<bool> {
+        let Layout { addresses, subnets, pools } = layout;
+        let mut main_table = self.list_routes()?;
+        main_table.retain(|route| route.table == libc::RT_TABLE_MAIN);
+        let (managed, mut foreign): (Vec<Route>, Vec<Route>) = main_table
+            .into_iter()
+            .partition(|route| route.link == Some(index) && route.protocol == libc::RTPROT_STATIC);
+        foreign
+            .retain(|route| pools.iter().any(|pool| pool.contains(&route.destination) && *pool != route.destination));
+
+        // A route to a subnet would win over the host's route to a larger network, and take a part of that away.
+        let subnets = subnets.iter().filter(|subnet| !foreign.iter().any(|route| route.destination.contains(*subnet)));
         let source = |subnet: &IpNet| addresses.iter().copied().find(|own| own.is_ipv4() == subnet.addr().is_ipv4());
-        let wanted_routes: BTreeSet<_> = subnets.iter().map(|subnet| (subnet.trunc(), source(subnet))).collect();
+        let wanted_routes: BTreeSet<_> = subnets.map(|subnet| (subnet.trunc(), source(subnet))).collect();
         let wanted_addresses: BTreeSet<IpNet> = addresses.iter().copied().map(IpNet::from).collect();
         let held_addresses = self.list_addresses(index)?;
-        let is_managed = |route: &Route| {
-            route.link == Some(index) && route.table == libc::RT_TABLE_MAIN && route.protocol == libc::RTPROT_STATIC
-        };
-        let held_routes: BTreeSet<_> =
-            self.list_routes()?.into_iter().filter(is_managed).map(|route| (route.destination, route.source)).collect();
+        let held_routes: BTreeSet<_> = managed.iter().map(|route| (route.destination, route.source)).collect();
+
         for address in wanted_addresses.difference(&held_addresses) {
             self.0.request(libc::RTM_NEWADDR, CREATE, &address_body(index, *address))?;
         }

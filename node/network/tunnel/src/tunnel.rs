@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use crate::client::stop_process;
 use crate::device::Device;
 use crate::paths::Paths;
-use crate::routes::{self, Link, Routing};
+use crate::routes::{self, Layout, Link, Routing};
 use crate::{Error, Kind, Peer, PeerStatus, PrivateKey, PublicKey};
 
 /// The default MTU, which is IPv6's minimum. With WireGuard's 80 bytes of overhead, packets still fit through PPPoE and
@@ -76,7 +76,7 @@ pub struct Tunnel {
     device: Device,
     /// The desired addresses and routes. `None` until the caller sets them; an adopted device keeps its existing ones
     /// until then.
-    routes: Option<(Vec<IpAddr>, Vec<IpNet>)>,
+    routes: Option<Layout>,
     are_routes_checked: bool,
     paths: Paths,
     /// The desired peers. `None` until the caller sets them; an adopted device keeps its existing peers until then.
@@ -122,12 +122,13 @@ impl Tunnel {
     /// Gives the device exactly these addresses, and routes exactly these subnets through it.
     ///
     /// Each address is added as a /32 or /128, so a bridge may have the same address. The first address of each family
-    /// is the source of packets that the host itself sends.
+    /// is the source of packets that the host itself sends. If the host has a route of its own to a part of the
+    /// `pools`, the subnets inside that part get no route.
     ///
     /// # Errors
     /// If the kernel refuses. [`tick`](Self::tick) tries again.
-    pub fn set_routes(&mut self, addresses: &[IpAddr], routes: &[IpNet]) -> Result<(), Error> {
-        self.routes = Some((addresses.to_vec(), routes.to_vec()));
+    pub fn set_routes(&mut self, addresses: &[IpAddr], routes: &[IpNet], pools: &[IpNet]) -> Result<(), Error> {
+        self.routes = Some(Layout { addresses: addresses.to_vec(), subnets: routes.to_vec(), pools: pools.to_vec() });
         self.check_routes().map(drop)
     }
 
@@ -216,9 +217,7 @@ impl Tunnel {
         self.are_routes_checked = false;
         let failed = Error::during("set the tunnel's addresses and routes");
         let is_changed = match &self.routes {
-            Some((addresses, routes)) => {
-                self.routing.configure(self.device.index, addresses, routes).map_err(&failed)?
-            }
+            Some(layout) => self.routing.configure(self.device.index, layout).map_err(&failed)?,
             None => false,
         };
         self.paths.set_local_subnets(self.routing.list_local_subnets().map_err(&failed)?);

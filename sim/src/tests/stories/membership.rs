@@ -21,6 +21,19 @@ stories! {
             .settle("120s", [1, 0])
     }
 
+    /// All hosts are so slow that a deploy takes a minute, and replies wait unread for longer than a suspicion lasts.
+    /// Only the host that crashes may be declared down.
+    overloaded_hosts_declare_only_a_crashed_one_down fails_with SuspicionsIgnoreLag {
+        Story::cluster(20)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 180, cpu-milli: 10, memory: 16MiB}")
+            .limits("{false-positives: 0}")
+            .at("10s").inject(HostFault::Slow(3_000), Vec::from_iter(0..20))
+            .at("12s").deploy([0])
+            .at("16s").crash(Crash::Hosts, [7])
+            .settle("150s", [])
+    }
+
     /// One host can send but not receive. It must suspect itself. If it marked the others down, they would have to
     /// renew their identities.
     deaf_host_marks_no_peer_down fails_with SelfNeverSuspected {
@@ -103,21 +116,22 @@ stories! {
             .limits("{surplus-moves: 2}")
             .at("15s").inject(HostFault::Pause(ms(20_000)), [1])
             .at("55s").inject(HostFault::Pause(ms(20_000)), [1])
-            .at("80s").crash(Crash::Hosts, [2])
-            .at("95s").inject(HostFault::Pause(ms(20_000)), [1])
-            .at("130s").restart(DiskState::Kept, [2])
+            .at("98s").crash(Crash::Hosts, [2])
+            .at("110s").inject(HostFault::Pause(ms(20_000)), [1])
+            .at("145s").restart(DiskState::Kept, [2])
             .settle("60s", [])
     }
 
-    /// Right after its first pause, a host already gets no new replicas.
+    /// After its first pause, a host already gets no new replicas. The other host crashes once the pause no longer
+    /// counts as lag, because a node that lags would hold back anyway.
     host_that_paused_once_gets_no_new_work fails_with FlapsForgotten {
         Story::cluster(4)
             .start(Start::Running)
             .service("{name: web, replicas: 8}")
             .limits("{surplus-moves: 2}")
             .at("15s").inject(HostFault::Pause(ms(20_000)), [1])
-            .at("45s").crash(Crash::Hosts, [2])
-            .at("60s").inject(HostFault::Pause(ms(20_000)), [1])
+            .at("58s").crash(Crash::Hosts, [2])
+            .at("70s").inject(HostFault::Pause(ms(20_000)), [1])
             .settle("60s", [])
     }
 

@@ -16,16 +16,16 @@ const MAX_PORTS: usize = 5;
 const FIRST_PORT: u16 = 10_000;
 
 /// A project with stand-ins.
-pub(super) struct Project {
-    pub(super) stack: String,
+pub(crate) struct Project {
+    pub(crate) stack: String,
     /// The content of each file, by its path in the project's folder.
-    pub(super) files: BTreeMap<String, String>,
+    pub(crate) files: BTreeMap<String, String>,
     /// The published ports. Each answers with its service's name and tokens.
-    pub(super) ports: Vec<u16>,
+    pub(crate) ports: Vec<u16>,
 }
 
 /// Chooses `count` of the suitable projects, evenly spaced in the order of their paths.
-pub(super) fn choose(corpus: &Path, count: usize) -> Vec<Project> {
+pub(crate) fn choose(corpus: &Path, count: usize) -> Vec<Project> {
     let children = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let folders: BTreeSet<PathBuf> = children(corpus.to_owned()).flat_map(children).collect();
     let mut suitable = Vec::new();

@@ -87,7 +87,7 @@ const ALLOWED: &[Allowed] = &[
 
 /// The items of the manual that none of the twin's events brings about. They excuse no difference.
 const NOT_EXERCISED: &[&str] = &[
-    "The deploy does not find Compose's anonymous volumes",
+    "A plain deploy does not find Compose's anonymous volumes",
     "A service that exits is restarted",
     "A container that stays unhealthy is restarted",
     "An edit to a mounted file arrives with the next deploy.",

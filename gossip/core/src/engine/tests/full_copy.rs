@@ -106,6 +106,23 @@ fn trickling_copy_is_aborted_but_large_copy_is_not() {
 }
 
 #[test]
+fn last_part_of_a_copy_keeps_the_marker_of_a_wiped_disk() {
+    let mut world = World::running(2, 48);
+    world.act(2, |gossip, now, wall, out| {
+        let link = gossip.links.ids()[0];
+        gossip.needs_copy = true;
+        gossip.catch_up = CatchUp::Copy { from: Some((link, now)) };
+        // A record of the copy causes the wipe, while the last part is being read already.
+        gossip.wipe_and_restart(gossip.generation, out);
+        gossip.on_frame(link, with_records(Head::CopyPart(true), Vec::new()));
+        gossip.finish_frames(wall, Some(link), out);
+        gossip.flush_persist(out);
+    });
+    world.run(Duration::from_secs(1));
+    assert!(world.has_copy_marker(2));
+}
+
+#[test]
 fn each_aborted_copy_lowers_the_required_rate() {
     let mut copied = CopyProgress::default();
     let mut wanted = Vec::new();

@@ -270,3 +270,23 @@ fn leaving_node_is_marked_left_at_once() {
         assert_eq!(world.member_event(n, 4, MemberState::Down, left), None);
     }
 }
+
+#[test]
+fn overloaded_node_reports_the_begin_and_the_end_once() {
+    let mut world = World::running(3, 11);
+    for _ in 0..10 {
+        world.act(1, |gossip, now, _, _| gossip.note_backlog(now, true));
+        world.run(Duration::from_secs(1));
+    }
+    world.act(1, |gossip, now, _, _| {
+        assert_eq!(gossip.overload(now), Some(Duration::from_secs(9)));
+        gossip.note_backlog(now, false);
+    });
+    world.run(Duration::from_secs(80));
+
+    let levels = world.hosts[&1].events.iter().filter_map(|(_, event)| match event {
+        GossipEvent::Notice(notice) if notice.text.contains("overloaded") => Some(notice.level),
+        _ => None,
+    });
+    assert_eq!(levels.collect::<Vec<_>>(), [NoticeLevel::Warn, NoticeLevel::Info]);
+}

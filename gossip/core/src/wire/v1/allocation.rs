@@ -31,6 +31,10 @@ record!(Allocation {
         4 => last_exit,
         5 => route_ports,
         6 => host_name,
+        7 => pull,
+        8 => image_health,
+        9 => awaits_image_check,
+        10 => first_start,
     }
 });
 

@@ -40,6 +40,7 @@ record!(NodeHeader {
         8 => failing_routes,
         9 => can_leave_caches,
         10 => can_forward_ports,
+        11 => agent_faults,
     }
 });
 

@@ -1,4 +1,4 @@
-//! The layouts of a stack's manifest, a rollout's failure and a volume's home.
+//! The layouts of a stack's manifest and origin, a rollout's failure and a volume's home.
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 use super::record::record;
 use super::tail::{Behind, Tail};
 use crate::hlc::Hlc;
-use crate::model::{Failure, Home, NodeName, ServiceName, StackManifest};
+use crate::model::{Failure, Home, NodeName, Origin, ServiceName, StackManifest};
 
 record!(StackManifest {
     fields { deployed, services }
@@ -15,6 +15,11 @@ record!(StackManifest {
     }
     from_tails { rollouts: rollouts.0.into_owned() }
     extensions {}
+});
+
+record!(Origin {
+    fields { node, folder }
+    extensions { 1 => moved_in_on }
 });
 
 record!(Failure {

@@ -1,4 +1,5 @@
-//! A path in an S3 bucket as a [`Storage`]. Requests have signed URLs, with the bucket in their path.
+//! A path in an S3 bucket as a [`Storage`]. Requests have signed URLs, with the bucket in their path. If the server
+//! refuses that, they name the bucket in the host.
 
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
@@ -42,6 +43,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 const MAX_ANSWER: u64 = 1 << 30;
 /// The most characters of a server's message.
 const MAX_MESSAGE: usize = 200;
+/// The codes with which Alibaba and Tencent refuse a bucket in the path, and the words with which servers do.
+const WANTS_HOST: [&str; 5] =
+    ["secondleveldomainforbidden", "pathstyledomainforbidden", "virtual host", "virtual-host", "virtualhost"];
 
 /// Returns a location as restic takes it: `s3:SCHEME://HOST/BUCKET[/PATH]`. None if it is invalid.
 pub(super) fn normalize(text: &str, region: Option<&str>) -> Option<String> {
@@ -52,9 +56,10 @@ pub(super) fn normalize(text: &str, region: Option<&str>) -> Option<String> {
         None => format!("https://{rest}"),
     };
     let (scheme, rest) = url.split_once("://")?;
-    let (host, path) = rest.split_once('/')?;
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (bucket, host) = split_bucket(authority).unwrap_or(("", authority));
     let endpoint = format!("{scheme}://{host}").to_ascii_lowercase();
-    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> = [bucket].into_iter().chain(path.split('/')).filter(|part| !part.is_empty()).collect();
     // Listings show the location, so it must hold no password.
     let is_valid = matches!(endpoint.parse::<Uri>().ok()?.scheme_str()?, "http" | "https")
         && !host.contains('@')
@@ -64,10 +69,22 @@ pub(super) fn normalize(text: &str, region: Option<&str>) -> Option<String> {
     is_valid.then(|| format!("s3:{endpoint}/{}", parts.join("/")))
 }
 
+/// Splits `BUCKET.HOST`, as the consoles of AWS, Alibaba and Tencent show it.
+fn split_bucket(authority: &str) -> Option<(&str, &str)> {
+    let (bucket, host) = authority.split_once('.').filter(|(first, _)| *first != "s3")?;
+    let is_known = match host.split('.').collect::<Vec<_>>()[..] {
+        ["s3", .., "amazonaws", "com"] | ["cos", _, "myqcloud", "com"] => true,
+        [.., region, "aliyuncs", "com"] => region.starts_with("oss-"),
+        _ => false,
+    };
+    is_known.then_some((bucket, host))
+}
+
 /// AWS, Backblaze and Wasabi name their hosts `s3.REGION.DOMAIN`.
 fn guess_region(host: &str) -> &str {
     match host.split('.').collect::<Vec<_>>()[..] {
-        ["s3", "dualstack", region, _, _, ..] => region,
+        [.., first, "aliyuncs", "com"] => first.trim_start_matches("oss-").trim_end_matches("-internal"),
+        ["cos", region, "myqcloud", "com"] | ["s3", "dualstack", region, _, _, ..] => region,
         ["s3", region, _, _, ..] if region.contains('-') => region,
         _ => DEFAULT_REGION,
     }
@@ -143,9 +160,21 @@ struct Answer {
     body: Vec<u8>,
 }
 
+impl Answer {
+    /// True if the server takes a bucket only in the host.
+    fn refuses_path(&self) -> bool {
+        let body = String::from_utf8_lossy(&self.body).to_ascii_lowercase();
+        matches!(self.status.as_u16(), 400 | 403) && WANTS_HOST.iter().any(|words| body.contains(words))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Bucket {
-    bucket: rusty_s3::Bucket,
+    in_path: rusty_s3::Bucket,
+    /// None if the server has no host name, or the bucket's name cannot be a part of one.
+    in_host: Option<rusty_s3::Bucket>,
+    /// True once the server has refused the bucket in the path.
+    wants_host: AtomicBool,
     credentials: Credentials,
     /// Empty, or a path that ends with a slash.
     prefix: String,
@@ -167,10 +196,15 @@ impl Bucket {
         let mut parts = rest.splitn(3, '/');
         let host = parts.next()?;
         let region = region.unwrap_or_else(|| guess_region(host).to_owned());
-        let endpoint = format!("{scheme}://{}", choose_host(host, &region)).parse().ok()?;
+        let endpoint = format!("{scheme}://{}", choose_host(host, &region));
+        let name = parts.next()?;
+        let address =
+            |style| rusty_s3::Bucket::new(endpoint.parse().ok()?, style, name.to_owned(), region.clone()).ok();
         let is_loopback = ["127.", "localhost", "[::1]"].iter().any(|start| host.starts_with(start));
         Some(Self {
-            bucket: rusty_s3::Bucket::new(endpoint, UrlStyle::Path, parts.next()?.to_owned(), region).ok()?,
+            in_path: address(UrlStyle::Path)?,
+            in_host: address(UrlStyle::VirtualHost),
+            wants_host: AtomicBool::new(false),
             credentials: Credentials::new(id, secret.0),
             prefix: parts.next().map(|path| format!("{path}/")).unwrap_or_default(),
             client: routes.into_client(TIMEOUT, Proxy::try_from_env().filter(|_| !is_loopback)),
@@ -189,7 +223,7 @@ impl Bucket {
 
         let status = answer.status();
         let region = answer.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
-        let region = region.filter(|region| *region != self.bucket.region()).map(str::to_owned);
+        let region = region.filter(|region| *region != self.in_path.region()).map(str::to_owned);
         let mut reader = answer.body_mut().with_config().limit(MAX_ANSWER).reader();
         let mut body = Vec::new();
         loop {
@@ -205,22 +239,37 @@ impl Bucket {
     }
 
     /// Sends a request until it gets a final answer, and returns the body of a success.
-    fn send(&self, body: &[u8], patience: Duration, build: impl Fn() -> Builder) -> io::Result<Vec<u8>> {
+    fn send(
+        &self,
+        body: &[u8],
+        patience: Duration,
+        build: impl Fn(&rusty_s3::Bucket) -> Builder,
+    ) -> io::Result<Vec<u8>> {
         let patience = if self.has_answered.load(Ordering::Relaxed) { patience } else { SHORT_PATIENCE };
         self.meter.track(|| self.repeat(body, patience, &build))
     }
 
-    fn repeat(&self, body: &[u8], patience: Duration, build: &dyn Fn() -> Builder) -> io::Result<Vec<u8>> {
+    fn repeat(
+        &self,
+        body: &[u8],
+        patience: Duration,
+        build: &dyn Fn(&rusty_s3::Bucket) -> Builder,
+    ) -> io::Result<Vec<u8>> {
         // A retry must not outlast the target's lock. Only the removal of that lock begins without a permit.
         let began = Instant::now();
         let had_permit = self.meter.permit.check().is_ok();
         let mut retries = Retries::default();
         loop {
             let mut attempt = Attempt { meter: &self.meter, body, sent: 0, progressed_at: Instant::now() };
-            let (error, may_pass) = match self.exchange(build(), &mut attempt) {
+            let in_host = self.in_host.as_ref().filter(|_| self.wants_host.load(Ordering::Relaxed));
+            let (error, may_pass) = match self.exchange(build(in_host.unwrap_or(&self.in_path)), &mut attempt) {
                 Ok(Answer { status, body, .. }) if status.is_success() => {
                     self.has_answered.store(true, Ordering::Relaxed);
                     return Ok(body);
+                }
+                Ok(answer) if in_host.is_none() && self.in_host.is_some() && answer.refuses_path() => {
+                    self.wants_host.store(true, Ordering::Relaxed);
+                    continue;
                 }
                 Ok(Answer { status, region: Some(region), .. }) if matches!(status.as_u16(), 301 | 400) => {
                     (io::Error::other(format!("the bucket is in another region; give --region {region:.40}")), false)
@@ -281,12 +330,18 @@ fn describe_refusal(status: StatusCode, body: &str) -> io::Error {
 
 impl Storage for Bucket {
     fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-        action.with_prefix(format!("{}{folder}/", self.prefix));
         let invalid = || io::Error::other("its list of objects is not that of an S3 server");
         let mut files = Vec::new();
+        let mut last_token: Option<String> = None;
         loop {
-            let body = self.send(&[], READ_PATIENCE, || Request::get(action.sign(TIMEOUT).as_str()))?;
+            let body = self.send(&[], READ_PATIENCE, |bucket| {
+                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                action.with_prefix(format!("{}{folder}/", self.prefix));
+                if let Some(token) = &last_token {
+                    action.with_continuation_token(token.clone());
+                }
+                Request::get(action.sign(TIMEOUT).as_str())
+            })?;
             let listing = replace_namespace(&String::from_utf8_lossy(&body));
             let page = ListObjectsV2::parse_response(&listing).map_err(|_| invalid())?;
             for object in page.contents.into_iter().filter(|object| !object.key.ends_with('/')) {
@@ -294,17 +349,17 @@ impl Storage for Bucket {
                 files.push(name.zip(object.size).ok_or_else(invalid)?);
             }
             let Some(token) = page.next_continuation_token else { return Ok(files) };
-            if action.query_mut().get("continuation-token") == Some(&token) {
+            if last_token.as_ref() == Some(&token) {
                 return Err(invalid());
             }
-            action.with_continuation_token(token);
+            last_token = Some(token);
         }
     }
 
     fn read(&self, name: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
         let key = format!("{}{name}", self.prefix);
-        let bytes = self.send(&[], READ_PATIENCE, || {
-            let request = Request::get(self.bucket.get_object(Some(&self.credentials), &key).sign(TIMEOUT).as_str());
+        let bytes = self.send(&[], READ_PATIENCE, |bucket| {
+            let request = Request::get(bucket.get_object(Some(&self.credentials), &key).sign(TIMEOUT).as_str());
             match &range {
                 Some(range) => request.header("range", format!("bytes={}-{}", range.start, range.end - 1)),
                 None => request,
@@ -322,9 +377,9 @@ impl Storage for Bucket {
         let key = format!("{}{name}", self.prefix);
         // A bucket with Object Lock refuses an upload without a checksum.
         let checksum = BASE64_STANDARD.encode(Md5::digest(bytes));
-        let mut action = self.bucket.put_object(Some(&self.credentials), &key);
-        action.headers_mut().insert("content-md5", checksum.as_str());
-        let build = || {
+        let build = |bucket: &rusty_s3::Bucket| {
+            let mut action = bucket.put_object(Some(&self.credentials), &key);
+            action.headers_mut().insert("content-md5", checksum.as_str());
             let request = Request::put(action.sign(TIMEOUT).as_str());
             request.header("content-md5", checksum.as_str()).header("content-length", bytes.len())
         };
@@ -337,10 +392,10 @@ impl Storage for Bucket {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let key = format!("{}{name}", self.prefix);
-        let action = self.bucket.delete_object(Some(&self.credentials), &key);
-        dunlin_atomic_file::ignore_missing(
-            self.send(&[], PATIENCE, || Request::delete(action.sign(TIMEOUT).as_str())).map(drop),
-        )
+        let build = |bucket: &rusty_s3::Bucket| {
+            Request::delete(bucket.delete_object(Some(&self.credentials), &key).sign(TIMEOUT).as_str())
+        };
+        dunlin_atomic_file::ignore_missing(self.send(&[], PATIENCE, build).map(drop))
     }
 
     /// A change is durable once the server has confirmed it.
@@ -361,10 +416,30 @@ impl Storage for Bucket {
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead as _, BufReader, Write as _};
-    use std::net::TcpListener;
+    use std::net::{SocketAddr, TcpListener};
+
+    use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
+    use ureq::unversioned::transport::NextTimeout;
 
     use super::*;
     use crate::data::backup::Traffic;
+
+    /// Resolves every name to the test's server.
+    #[derive(Debug)]
+    struct OwnServer(SocketAddr);
+
+    impl Resolver for OwnServer {
+        fn resolve(
+            &self,
+            _: &Uri,
+            _: &ureq::config::Config,
+            _: NextTimeout,
+        ) -> Result<ResolvedSocketAddrs, ureq::Error> {
+            let mut addresses = self.empty();
+            addresses.push(self.0);
+            Ok(addresses)
+        }
+    }
 
     /// A bucket whose server gets the head and the body of each request, and returns a status and a body.
     fn serve(
@@ -372,7 +447,7 @@ mod tests {
         mut answer: impl FnMut(&[String], &[u8]) -> (&'static str, String) + Send + 'static,
     ) -> Bucket {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let location = format!("s3:http://{}/b", listener.local_addr().unwrap());
+        let server = OwnServer(listener.local_addr().unwrap());
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut reader = BufReader::new(stream.unwrap());
@@ -386,8 +461,54 @@ mod tests {
                 write!(reader.get_mut(), "{head}\r\n\r\n{text}").unwrap();
             }
         });
-        Bucket::new(&location, None, ("id".to_owned(), Password("secret".to_owned())), meter, web::OwnRoutes::default())
-            .unwrap()
+        let login = ("id".to_owned(), Password("secret".to_owned()));
+        let bucket = Bucket::new("s3:http://s3.test/b", None, login, meter, web::OwnRoutes::default()).unwrap();
+        let config = ureq::Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false).build();
+        Bucket { client: web::assemble(config, &[], server), ..bucket }
+    }
+
+    #[test]
+    fn bucket_moves_into_the_host_once_the_server_refuses_it_in_the_path() {
+        for code in ["SecondLevelDomainForbidden", "PathStyleDomainForbidden"] {
+            let (to, requests) = std::sync::mpsc::channel();
+            let bucket = serve(Traffic::default().open("", None), move |head, _| {
+                to.send(head[0].split('?').next().unwrap().to_owned()).unwrap();
+                match head.iter().any(|line| line == "host: b.s3.test") {
+                    true => ("200 OK", "<ListBucketResult></ListBucketResult>".to_owned()),
+                    false => ("403 Forbidden", format!("<Error><Code>{code}</Code></Error>")),
+                }
+            });
+            bucket.write("pack", b"odd").unwrap();
+            bucket.read("pack", None).unwrap();
+            bucket.list("keys").unwrap();
+            bucket.remove("pack").unwrap();
+            let expected = ["PUT /b/pack", "PUT /pack", "GET /pack", "GET /", "DELETE /pack"];
+            assert_eq!(Vec::from_iter(requests.try_iter()), expected);
+        }
+    }
+
+    #[test]
+    fn server_that_refuses_the_bucket_in_the_host_too_fails_the_request() {
+        let refusal = "<Error><Code>PathStyleDomainForbidden</Code></Error>";
+        let bucket = serve(Traffic::default().open("", None), move |_, _| ("403 Forbidden", refusal.to_owned()));
+        assert!(bucket.list("keys").unwrap_err().to_string().contains("PathStyleDomainForbidden"));
+    }
+
+    #[test]
+    fn location_may_name_the_bucket_in_the_host_of_a_known_provider() {
+        for (host, region) in [
+            ("oss-cn-hangzhou.aliyuncs.com", "cn-hangzhou"),
+            ("s3.oss-cn-hangzhou-internal.aliyuncs.com", "cn-hangzhou"),
+            ("cos.ap-beijing.myqcloud.com", "ap-beijing"),
+            ("s3.eu-west-1.amazonaws.com", "eu-west-1"),
+        ] {
+            let expected = format!("s3:https://{host}/b/home");
+            assert_eq!(normalize(&format!("s3:https://b.{host}/home"), None).as_ref(), Some(&expected));
+            assert_eq!(normalize(&expected, None), Some(expected));
+            assert_eq!(normalize(&format!("s3:b.{host}"), None), Some(format!("s3:https://{host}/b")));
+            assert_eq!(guess_region(host), region);
+        }
+        assert_eq!(normalize("s3:eu.s3.example.com/b", None).as_deref(), Some("s3:https://eu.s3.example.com/b"));
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Feeds the standby of a group with cuts, on a thread of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -18,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::lag::LastCut;
 use super::long_pauses::{LongPauses, PausePolicy};
-use super::peers::{FETCH_IMAGES, SAVE_BEFORE};
+use super::peers::SAVE_BEFORE;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
@@ -142,8 +141,8 @@ impl Agent {
                     copier.report(Input::Copy(Box::new(report))).await;
                 });
             }
-            CopyCommand::Prepare { group, attempt, to, images, paths } => {
-                tokio::spawn(Feed { copier, standby: self.peer(to), group, attempt }.prepare_standby(images, paths));
+            CopyCommand::Prepare(request) => {
+                tokio::spawn(copier.prepare(self.peer(request.to), request));
             }
             CopyCommand::PrepareStarts(workloads) => {
                 tokio::spawn(async move { copier.drivers.prepare_starts(&workloads).await });
@@ -230,18 +229,6 @@ impl Feed {
             view.data_groups().get(&group).is_some_and(|group| view.wants_failover(group))
         };
         move || is_remote && runtime.block_on(copier.ask(wants_failover)) == Ok(true)
-    }
-
-    async fn prepare_standby(self, images: BTreeMap<String, bool>, paths: BTreeSet<String>) {
-        let lack = self.copier.find_lack(&self.standby, paths).await;
-        // A missing path must not wait for the images, whose pull can outlast the request.
-        if let Ok(Some(why)) = &lack {
-            self.report(FeedOutcome::Concern(Concern::NoImage, Some(why.clone()))).await;
-        }
-        let Ok(fetched) = FETCH_IMAGES.ask(&self.copier.net, self.standby.id, &images).await else { return };
-        if lack == Ok(None) {
-            self.report(FeedOutcome::Concern(Concern::NoImage, fetched.err().map(|why| why.to_string()))).await;
-        }
     }
 
     async fn run(

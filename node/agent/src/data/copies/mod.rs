@@ -11,6 +11,7 @@ mod long_pauses;
 mod moves;
 mod old_data;
 pub(crate) mod peers;
+pub(crate) mod readiness;
 pub(crate) mod receive;
 pub(crate) mod rollbacks;
 pub(crate) mod slots;

@@ -26,6 +26,9 @@ pub(crate) const SEND_POINT: Endpoint<()> = Endpoint::new("send-point").transfer
 /// Has the peer fetch images. The answer is true once it has them all.
 pub(crate) const FETCH_IMAGES: Query<BTreeMap<String, bool>, Result<bool, MoveFailure>> =
     Query::new("fetch-images", MAX_MESSAGE, Duration::from_secs(60));
+/// Asks which of these images the peer's engine has, and for their architectures. None if the engine does not answer.
+pub(crate) const INSPECT_IMAGES: Query<BTreeSet<String>, Option<BTreeMap<String, String>>> =
+    Query::new("inspect-images", MAX_MESSAGE, Duration::from_secs(30));
 /// Asks which of these paths the peer's host lacks.
 pub(crate) const MISSING_PATHS: Query<BTreeSet<String>, BTreeSet<String>> =
     Query::new("missing-paths", MAX_MESSAGE, Duration::from_secs(10));

@@ -8,7 +8,7 @@ use dunlin_firewall::{Finding, Traffic};
 
 use super::check;
 use super::port::describe_route;
-use crate::network::{Checkup, Diversion, MTU, Network, Observations, PathState, PeerPath};
+use crate::network::{Checkup, Diversion, MTU, NeededMachine, Network, Observations, PathState, PeerPath};
 
 const NETWORK: &str = "network";
 const FIREWALL: &str = "firewall";
@@ -16,6 +16,7 @@ const ROUTES: &str = "routes";
 const TUNNEL: &str = "tunnel";
 const PATHS: &str = "paths";
 const PATH_MTU: &str = "mtu";
+const CHANGE_POOL: &str = "choose another range with `dunlin network pool`";
 /// The most bytes that the tunnel adds to a packet: the headers of IPv6, UDP and WireGuard.
 const TUNNEL_OVERHEAD: u16 = 80;
 
@@ -51,7 +52,7 @@ pub(super) fn check_hosts(problems: &[ProblemRow], own_name: &str) -> CheckRow {
 /// Checks the firewall, the routes and the tunnel. It waits for programs and pings, so it runs outside the loop.
 pub(super) async fn check_service_network(checkup: Option<Checkup>) -> Vec<CheckRow> {
     let Some(checkup) = checkup else { return Vec::new() };
-    let Observations { findings, overlaps, has_subnet, diversion, paths } =
+    let Observations { findings, overlaps, has_subnet, needed_machines, diversion, paths } =
         match tokio::task::spawn_blocking(move || checkup.observe()).await {
             Ok(observations) => observations,
             Err(error) => return vec![unchecked(FIREWALL, error)],
@@ -68,15 +69,19 @@ pub(super) async fn check_service_network(checkup: Option<Checkup>) -> Vec<Check
         rows.push(judge_diversion(diversion));
         return rows;
     }
-    rows.push(match diversion.and(overlaps) {
-        Ok(overlaps) => {
-            let texts = overlaps.iter().map(|(route, pool)| {
+    rows.push(match (diversion.and(overlaps), needed_machines) {
+        (Ok(overlaps), Ok(machines)) => {
+            let routes = overlaps.iter().map(|(route, pool)| {
                 let device = route.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
                 format!("the route {}{device} overlaps the pool {pool}", route.destination)
             });
-            judge_routes(&texts.collect::<Vec<_>>(), has_subnet)
+            let in_pools = machines.iter().map(|NeededMachine { role, address, pool, .. }| {
+                format!("the {role} {address} is in the pool {pool}, so containers cannot reach its network")
+            });
+            let texts: Vec<String> = routes.chain(in_pools).collect();
+            machines.iter().find_map(judge_hidden).unwrap_or_else(|| judge_routes(&texts, has_subnet))
         }
-        Err(error) => unchecked(ROUTES, error),
+        (Err(error), _) | (_, Err(error)) => unchecked(ROUTES, error),
     });
     match paths {
         Ok(paths) => rows.extend([judge_tunnel(&paths), judge_mtu(&paths)]),
@@ -106,6 +111,8 @@ fn judge_finding(finding: &Finding) -> CheckRow {
         Finding::GuestsCutOff { .. } => {
             (Verdict::Warn, "dunlin does not need it; unless another program does, set it to 0 with `sysctl`")
         }
+        Finding::BanSkipped(_) => (Verdict::Warn, "ban by address, set, device, protocol, port and state only"),
+        Finding::TableUnreadable(_) => (Verdict::Warn, "see why `nft --json list ruleset` or `iptables-save` fails"),
         Finding::PortsUnguarded => (Verdict::Warn, "use a kernel that has the nftables family `bridge`"),
         Finding::ShortIdleTimeout { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_tcp_timeout_established"),
         Finding::TrackingNearlyFull { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_max"),
@@ -123,13 +130,17 @@ fn judge_diversion(Diversion { address, route, range }: &Diversion) -> CheckRow 
     check(ROUTES, Verdict::Fail, format!("packets for {address} in the service network {way}"), &remedy)
 }
 
+fn judge_hidden(machine: &NeededMachine) -> Option<CheckRow> {
+    let seen = format!("the cluster uses {}, which hides the {} {}", machine.hidden_by?, machine.role, machine.address);
+    Some(check(ROUTES, Verdict::Fail, seen, CHANGE_POOL))
+}
+
 fn judge_routes(overlaps: &[String], has_subnet: bool) -> CheckRow {
-    let remedy = "remove the route, or choose another range with `dunlin network pool`";
     match (overlaps.is_empty(), has_subnet) {
         (true, true) => check(ROUTES, Verdict::Ok, "none overlaps the pools", ""),
         (true, false) => check(ROUTES, Verdict::Warn, "this host has no subnet yet", "`dunlin events` says why"),
-        (false, true) => check(ROUTES, Verdict::Warn, overlaps.join("; "), remedy),
-        (false, false) => check(ROUTES, Verdict::Fail, overlaps.join("; ") + "; this host has no subnet", remedy),
+        (false, true) => check(ROUTES, Verdict::Warn, overlaps.join("; "), CHANGE_POOL),
+        (false, false) => check(ROUTES, Verdict::Fail, overlaps.join("; ") + "; this host has no subnet", CHANGE_POOL),
     }
 }
 

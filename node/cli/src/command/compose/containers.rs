@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_api::{AllocationRow, ListAllocations, ServiceRow};
+use dunlin_api::{AllocationRow, ListExtendedAllocations, ServiceRow};
 use serde_json::{Value, json};
 
 use super::stack::{Stack, origin, short_name};
@@ -32,7 +32,14 @@ pub(super) fn list(stack: &Stack<'_>) -> Result<Vec<Container>, Failure> {
 }
 
 pub(super) fn of_services(client: &Client, services: &[ServiceRow]) -> Result<Vec<Container>, Failure> {
-    Ok(combine(services, &client.get(ListAllocations::default())?))
+    let rows = client.get(ListExtendedAllocations::default())?;
+    let mut services = services.to_vec();
+    for service in &mut services {
+        service.health_checked |=
+            rows.iter().any(|row| row.image_check.is_some() && row.base.service == service.service);
+    }
+    let rows: Vec<AllocationRow> = rows.into_iter().map(render::replica::with_image_health).collect();
+    Ok(combine(&services, &rows))
 }
 
 fn combine(services: &[ServiceRow], rows: &[AllocationRow]) -> Vec<Container> {

@@ -15,6 +15,7 @@ use super::{containers, operation};
 use crate::args::compose::{Readiness, Restart};
 use crate::command::output::has_ended;
 use crate::command::restart::edits;
+use crate::command::wait::warn_of_unfinished_first_starts;
 use crate::command::watch::{TICK, Watch};
 use crate::failure::{Failure, Kind};
 
@@ -139,6 +140,7 @@ fn stop_together(stack: &Stack<'_>, services: &[ServiceRow], timeout: Option<u32
     if services.is_empty() {
         return Ok(());
     }
+    warn_of_unfinished_first_starts(stack.client, |service| services.iter().any(|key| key == service));
     let grace_ms = timeout.map(|seconds| seconds.saturating_mul(1_000));
     let body = StopBody { services, grace_ms, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
     let written = confirm(stack.client.send(StopServices, &body, WRITE_TIMEOUT)?)?;

@@ -129,7 +129,7 @@ impl<'a> Stack<'a> {
                     "warning: the Compose files have errors, so services may be missed; see `dunlin compose config`"
                 );
             }
-            rows.retain(|row| outline.active.contains(origin(row)));
+            rows.retain(|row| list_owners(origin(row)).any(|name| outline.active.contains(name)));
         }
         Ok(rows)
     }
@@ -138,7 +138,9 @@ impl<'a> Stack<'a> {
     pub(super) fn fetch_orphans(&self) -> Result<Vec<ServiceRow>, Failure> {
         let Ok(files) = &self.files else { return Ok(Vec::new()) };
         let mut rows = self.fetch_services()?;
-        rows.retain(|row| !files.outline.profiles.contains_key(origin(row)) || (row.run_of.is_some() && is_over(row)));
+        let is_in_file =
+            |row: &ServiceRow| list_owners(origin(row)).any(|name| files.outline.profiles.contains_key(name));
+        rows.retain(|row| !is_in_file(row) || (row.run_of.is_some() && is_over(row)));
         Ok(rows)
     }
 
@@ -223,6 +225,11 @@ pub(super) fn short_name(row: &ServiceRow) -> &str {
 /// The name in the Compose file from which a service or a one-off job comes.
 pub(super) fn origin(row: &ServiceRow) -> &str {
     row.run_of.as_deref().unwrap_or_else(|| short_name(row))
+}
+
+/// The names under which a file may have a service: its own, and for a step of `pre_start` that of the step's service.
+pub(super) fn list_owners(name: &str) -> impl Iterator<Item = &str> {
+    [name].into_iter().chain(dunlin_compose::find_step_owner(name))
 }
 
 /// True for a job that has finished.

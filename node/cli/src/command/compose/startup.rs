@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
+use dunlin_api::{AllocationRow, ExtendedAllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
 
 use super::foreground;
 use super::stack::Stack;
 use crate::args::compose::Readiness;
-use crate::command::wait::{StackWait, is_failing};
+use crate::command::wait::{Deadline, StackWait, describe_pulls, is_failing};
 use crate::command::watch::{TICK, Watch};
-use crate::command::{image, last_lines, rollout};
+use crate::command::{last_lines, rollout};
 use crate::failure::{Failure, Kind};
+use crate::render::replica::with_image_health;
 
-/// How long a wait lasts without `--wait-timeout`. A guess: it covers the pull of a large image.
+/// How long a wait lasts without progress, unless `--wait-timeout` is given. A guess.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long an obstacle must last to end the wait. A guess: the cluster tries the other nodes meanwhile.
 pub(super) const PATIENCE: Duration = Duration::from_secs(8);
@@ -53,15 +54,14 @@ pub(super) fn wait(
     goal: Goal<'_>,
 ) -> Result<(), Failure> {
     let readiness = goal.readiness;
-    let started = Instant::now();
     let within =
         readiness.wait_timeout.filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds.into()));
-    let within = within.unwrap_or(DEFAULT_TIMEOUT);
-    wait_until_started(stack, services, written.hlc, within, goal)
+    let mut deadline = Deadline::new(within, DEFAULT_TIMEOUT);
+    wait_until_started(stack, services, written.hlc, &mut deadline, goal)
         .inspect_err(|_| last_lines::show_services(stack.client, services.iter().cloned().collect()))?;
     if readiness.wait {
         for stack_wait in StackWait::for_restart(stack.client, written.hlc, services)? {
-            stack_wait.giving_up_early().wait(stack.client, written, started, within)?;
+            stack_wait.giving_up_early().wait(stack.client, written, &mut deadline)?;
         }
     }
     Ok(())
@@ -71,7 +71,7 @@ fn wait_until_started(
     stack: &Stack<'_>,
     keys: &[String],
     hlc: u64,
-    within: Duration,
+    deadline: &mut Deadline,
     goal: Goal<'_>,
 ) -> Result<(), Failure> {
     let prefix = stack.key("");
@@ -83,8 +83,11 @@ fn wait_until_started(
     while !foreground::is_interrupted() {
         let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
         let rollouts: Vec<RolloutRow> = watch.rows(Topic::Rollouts)?;
-        let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
-        rows.retain(|row| row.service.starts_with(&stack.key("")));
+        let mut rows: Vec<ExtendedAllocationRow> = watch.rows(Topic::Allocations)?;
+        rows.retain(|row| row.base.service.starts_with(&stack.key("")));
+        deadline.observe(&rows, Instant::now());
+        let pulls = if goal.shows_pulls { describe_pulls(&rows) } else { Vec::new() };
+        let rows: Vec<AllocationRow> = rows.into_iter().map(with_image_health).collect();
         let mut pending = Vec::new();
         let mut blocked = Vec::new();
         for key in keys {
@@ -111,7 +114,7 @@ fn wait_until_started(
         if unblocked_at.elapsed() > PATIENCE {
             return Err(Failure::new(Kind::Failed, blocked.join("\n"), remedy));
         }
-        if started.elapsed() > within {
+        if deadline.has_passed(Duration::ZERO, Instant::now()) {
             return Err(Failure::new(
                 Kind::TimedOut,
                 format!("not started in time: {}", [blocked, pending].concat().join("; ")),
@@ -119,8 +122,7 @@ fn wait_until_started(
             ));
         }
         if reported.0.elapsed() > REPORT_INTERVAL && !pending.is_empty() {
-            let transfers = if goal.shows_pulls { image::fetch_transfers(stack.client) } else { Vec::new() };
-            pending.extend(transfers.iter().filter(|row| row.replica.starts_with(&stack.key(""))).map(image::describe));
+            pending.extend(pulls);
             let line = pending.join("; ");
             if line != reported.1 {
                 stack.report(&format!("waiting for {line}"));
@@ -158,7 +160,7 @@ fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow], is_
     if let Some(row) = own.iter().find(|row| row.revision == *revision && is_failing(row)) {
         return Startup::Blocked(format!("{}: {}", row.replica, row.detail));
     }
-    let detail = own.iter().map(|row| &row.detail).find(|detail| !detail.is_empty());
+    let detail = own.iter().filter(|row| row.phase != "starting").map(|row| &row.detail).find(|it| !it.is_empty());
     Startup::Pending(detail.cloned().unwrap_or_else(|| format!("{count} of {wanted} started")))
 }
 

@@ -8,7 +8,9 @@ use dunlin_api::{
 use dunlin_compose::Outline;
 use dunlin_gossip::model::RestartCondition;
 
-use super::stack::{Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, no_such_service, short_name};
+use super::stack::{
+    Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, list_owners, no_such_service, short_name,
+};
 use super::startup::{self, Goal};
 use super::{down, foreground, power};
 use crate::args::compose::{Progress, PullWhen, Up};
@@ -20,6 +22,9 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
     let files = stack.files()?;
     files.input.print_notice();
     let mut selection = stack.select(!args.no_deps)?;
+    let is_named = |service: &str| list_owners(service).any(|owner| stack.named.iter().any(|name| name == owner));
+    // The steps of `pre_start` belong to their service, so `--no-deps` does not skip them.
+    selection.chosen.extend(selection.project.services.keys().filter(|name| is_named(name.as_str())).cloned());
     apply_options(&mut selection, &files.outline, args)?;
     let keys: Vec<String> = selection.chosen.iter().map(|name| stack.key(name)).collect();
     let mut before = stack.fetch_services()?;
@@ -40,7 +45,7 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
             row.state == "complete" && named.any(|name| name == short_name(row))
         };
         let is_forced = |row: &ServiceRow| {
-            let is_named = stack.named.is_empty() || stack.named.iter().any(|name| name == short_name(row));
+            let is_named = stack.named.is_empty() || is_named(short_name(row));
             let is_wanted = if is_named { args.force_recreate } else { args.always_recreate_deps };
             is_wanted && row.kind != "cron" && row.stopped_replicas.is_none()
         };

@@ -1,4 +1,4 @@
-//! Reads images from the local container engine, through its unix socket.
+//! Sends requests to the local container engine through its unix socket, and reads its images.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
@@ -15,15 +15,20 @@ const INSPECT: Duration = Duration::from_secs(5);
 const MAX_ANSWER: u64 = 4 << 20;
 
 /// An image in the local engine.
-pub(super) struct LocalImage {
-    pub(super) body: LocalImageBody,
-    pub(super) origin: Origin,
+pub(in crate::command) struct LocalImage {
+    pub(in crate::command) body: LocalImageBody,
+    pub(in crate::command) origin: Origin,
     /// True if a deploy built it under this name.
     pub(super) is_built_by_deploy: bool,
 }
 
 pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
-    let Answer { body, is_podman } = get(&format!("images/{}/json", percent_encode(name)), Some(INSPECT))?;
+    inspect_as(name, name)
+}
+
+/// Inspects the image with a name or an id, and judges its origin by the repository of `name`.
+pub(in crate::command) fn inspect_as(image: &str, name: &str) -> io::Result<LocalImage> {
+    let Answer { body, is_podman } = send("GET", &format!("images/{}/json", percent_encode(image)), "", Some(INSPECT))?;
     let image: Value = serde_json::from_reader(body.take(MAX_ANSWER))?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let origin = serde_json::from_value::<Provenance>(image.clone())?.origin(name, is_podman);
@@ -43,7 +48,15 @@ pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
 
 /// Streams the archive of `docker save`. There is no timeout: the engine may be silent for minutes while it exports.
 pub(super) fn save(id: &str) -> io::Result<impl Read + use<>> {
-    Ok(get(&format!("images/{id}/get"), None)?.body)
+    Ok(send("GET", &format!("images/{id}/get"), "", None)?.body)
+}
+
+/// Sends a request with a JSON body, which may be empty. An answer without a body is `Value::Null`.
+pub(in crate::command) fn call(method: &str, path: &str, body: &str, within: Duration) -> io::Result<Value> {
+    let mut answer = send(method, path, body, Some(within))?.body;
+    let mut bytes = Vec::new();
+    answer.read_to_end(&mut bytes)?;
+    if bytes.is_empty() { Ok(Value::Null) } else { Ok(serde_json::from_slice(&bytes)?) }
 }
 
 struct Answer {
@@ -51,21 +64,23 @@ struct Answer {
     is_podman: bool,
 }
 
-/// Sends a GET request. It uses HTTP/1.0, so that the body is not chunked and ends with the connection.
-fn get(path: &str, within: Option<Duration>) -> io::Result<Answer> {
+/// Sends a request. It uses HTTP/1.0, so that the body is not chunked and ends with the connection.
+fn send(method: &str, path: &str, body: &str, within: Option<Duration>) -> io::Result<Answer> {
     let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
     let host = host.as_deref().unwrap_or("unix:///var/run/docker.sock");
     let socket =
         host.strip_prefix("unix://").ok_or_else(|| io::Error::other(format!("{host} is not a unix socket")))?;
     let mut stream = UnixStream::connect(socket).map_err(|error| io::Error::other(format!("{socket}: {error}")))?;
     stream.set_read_timeout(within)?;
-    stream.write_all(format!("GET /{path} HTTP/1.0\r\nhost: docker\r\n\r\n").as_bytes())?;
+    let head = format!("host: docker\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
+    stream.write_all(format!("{method} /{path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
     let mut answer = BufReader::new(stream);
     let mut status = String::new();
     answer.read_line(&mut status)?;
     let mut headers = String::new();
     while answer.read_line(&mut headers)? > "\r\n".len() {}
-    if status.split(' ').nth(1) == Some("200") {
+    // 304 answers the start of a running container, and the stop of a stopped one.
+    if matches!(status.split(' ').nth(1), Some("200" | "201" | "204" | "304")) {
         return Ok(Answer { body: answer, is_podman: headers.to_ascii_lowercase().contains("libpod-api-version:") });
     }
     let error: Value = serde_json::from_reader(answer.take(MAX_ANSWER)).unwrap_or_default();

@@ -51,12 +51,24 @@ pub(super) fn merge(path: &Path, args: &Install) -> Result<String, Failure> {
     Ok(text)
 }
 
+/// Turns the lines that set these keys into comments.
+pub(super) fn comment_out(text: &str, keys: &[&str]) -> String {
+    let mut changed = String::new();
+    for line in text.split_inclusive('\n') {
+        if line.split_once('=').is_some_and(|(key, _)| keys.contains(&key.trim().trim_matches(['"', '\'']))) {
+            changed += "# ";
+        }
+        changed += line;
+    }
+    changed
+}
+
 /// The values of `--join`, each with a port.
 pub(super) fn seeds(args: &Install) -> Vec<String> {
     args.join.iter().map(|seed| with_port(seed)).collect()
 }
 
-fn with_port(seed: &str) -> String {
+pub(super) fn with_port(seed: &str) -> String {
     match seed.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(address) => SocketAddr::new(address, PORT).to_string(),
         Err(_) if seed.contains(':') => seed.to_owned(),
@@ -67,6 +79,12 @@ fn with_port(seed: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_given_keys_are_commented_out() {
+        let text = "# name = 'a'\n\"name\"='b'\nzone = 'name'\n";
+        assert_eq!(comment_out(text, &["name"]), "# name = 'a'\n# \"name\"='b'\nzone = 'name'\n");
+    }
 
     #[test]
     fn seed_without_port_gets_the_default() {

@@ -100,6 +100,7 @@ fn join(settings: &Settings) -> Result<Membership, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start a runtime: {error}")))?;
     eprintln!("joining through {}", settings.join.join(", "));
-    let joined = runtime.block_on(setup::load_or_join(settings)).map_err(|error| setup_failure(&error))?;
+    let joining = setup::load_or_join_with_progress(settings, |cause| eprintln!("still trying to join: {cause}"));
+    let joined = runtime.block_on(joining).map_err(|error| setup_failure(&error))?;
     Ok(Membership::Joined(joined.credentials.cluster))
 }

@@ -7,6 +7,7 @@ mod files;
 mod layout;
 mod leave;
 mod membership;
+mod separate;
 mod system;
 mod uninstall;
 mod unprivileged;
@@ -16,10 +17,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::identity::lock::{DataLock, LockError};
+use dunlin_agent::identity::turned_away::is_turned_away;
 use dunlin_api::{Endpoint as _, GetStatus};
 pub(super) use files::write_package_files;
 use layout::Layout;
 use membership::Membership;
+pub(super) use separate::{resume, separate};
 pub(super) use uninstall::run as uninstall;
 
 use super::CommandResult;
@@ -37,6 +40,10 @@ pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
     let layout = Layout::new(args.root.as_deref(), data_dir)?;
     if layout.is_this_host() {
         system::require_systemd()?;
+    }
+    if is_turned_away(&layout.data_dir()) {
+        let remedy = "run `dunlin node separate` to make it a node of its own, or see `dunlin node resume --help`";
+        return Err(Failure::new(Kind::Failed, "this host was turned away as a copy of a node", remedy));
     }
     files::reject_overriding_units(&layout)?;
     if args.unprivileged {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use dunlin_agent::identity::turned_away::is_turned_away;
 use dunlin_agent::network::RemovalError;
 use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
 use dunlin_api::{ListNodes, NodeRow};
@@ -62,7 +63,7 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn failure(error: &UninstallError) -> Failure {
+pub(super) fn failure(error: &UninstallError) -> Failure {
     Failure::new(Kind::Failed, error.to_string(), choose_remedy(error))
 }
 
@@ -113,6 +114,10 @@ fn hand_over_armed_data(data_dir: &Path, args: &Uninstall) -> Result<(), Failure
 /// Leaves the cluster. A failure ends the uninstall, unless `--force` is given: the node's keys are its only way back.
 fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
     let (Ok(Some(keys)), Ok(Some(_))) = (NodeKeys::load(data_dir), Credentials::load(data_dir)) else { return Ok(()) };
+    if is_turned_away(data_dir) {
+        render::print_line("this host is a copy that was turned away, so its original stays in the cluster")?;
+        return render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`");
+    }
     let Err(failure) = try_to_leave(data_dir, args) else { return Ok(()) };
     let what = format!("this node cannot leave its cluster: {}", failure.message());
     let removal = format!("dunlin node rm {}", keys.id());

@@ -49,7 +49,9 @@ impl Cluster {
             Topic::Problems => update(&mut self.problems, put, delete, read_lenient),
             Topic::Stacks => update(&mut self.stacks, put, delete, read_lenient),
             Topic::Services => update(&mut self.services, put, delete, read_lenient),
-            Topic::Allocations => update(&mut self.allocations, put, delete, |row| Box::new(read_lenient(row))),
+            Topic::Allocations => update(&mut self.allocations, put, delete, |row| {
+                Box::new(crate::render::replica::with_image_health(read_lenient(row)))
+            }),
             Topic::Nodes => update(&mut self.nodes, put, delete, read_node),
             Topic::Rollouts => update(&mut self.rollouts, put, delete, read_lenient),
             Topic::Events => update(&mut self.events, put, delete, read_lenient),

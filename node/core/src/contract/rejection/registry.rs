@@ -24,6 +24,12 @@ rejections! {
                 error("the login at {registry} failed: {error}")
                 remedy("check the host, the user and the password; nothing was changed"),
         }
+        /// The registry refuses an image whose `pull_policy` is `always`.
+        "pull-refused" (Denied) {
+            PullRefused { image: String, error: String } =>
+                error("cannot pull {image}: {error}")
+                remedy("run dunlin registry login, or check the name; nothing was changed"),
+        }
         /// The node has no container engine to check a login with.
         "login-needs-engine" (Unavailable) {
             NoEngine =>

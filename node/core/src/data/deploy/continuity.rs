@@ -164,7 +164,14 @@ impl<'a> Continuity<'a> {
                 continue;
             }
             if self.deploy.is_replaced_on_purpose(self.cluster, &old.0, new.as_deref().unwrap_or_default()) {
-                verdict.notes.push(self.note_of_unused(&old));
+                verdict.notes.push(self.note_of_left(service, &old));
+            } else if let Some(to) = self.next_stack().layout_of(service).find_target(&old.0) {
+                verdict.obstacles.push(Obstacle::OtherTarget {
+                    service: self.key(service),
+                    volume: old,
+                    from: target,
+                    to,
+                });
             } else {
                 let service = self.key(service);
                 let node = self.node_of(&old);
@@ -190,10 +197,10 @@ impl<'a> Continuity<'a> {
         }
         verdict.notes.dedup();
         let is_left = |name: &VolumeName| {
-            verdict
-                .notes
-                .iter()
-                .any(|note| matches!(note, Note::DataUnused { volume, .. } if is_within(&volume.0, &name.0)))
+            verdict.notes.iter().any(|note| match note {
+                Note::DataUnused { volume, .. } | Note::StillMounted { volume, .. } => is_within(&volume.0, &name.0),
+                _ => false,
+            })
         };
         let is_mounted = |name: &VolumeName| {
             services.values().any(|service| service.spec.data(&self.deploy.stack).any(|other| other == *name))
@@ -215,7 +222,7 @@ impl<'a> Continuity<'a> {
     ) {
         let running = self.cluster.in_force.get(&replica.service.service);
         let Some(service) = self.deploy.services.get(&replica.service.service) else {
-            verdict.notes.extend(running.map(|_| self.note_of_unused(volume)));
+            verdict.notes.extend(running.map(|_| self.note_of_left(&replica.service.service, volume)));
             return;
         };
         let new = self
@@ -237,7 +244,7 @@ impl<'a> Continuity<'a> {
         // The volumes of all replicas at one path are refused, and switched, together.
         let all: Vec<&VolumeName> = self.volumes_at(&replica.service, target).collect();
         if all.iter().any(|volume| self.deploy.is_switched(&volume.0)) || is_cache(&service.spec.caches, target) {
-            verdict.notes.extend(running.map(|_| self.note_of_unused(volume)));
+            verdict.notes.extend(running.map(|_| self.note_of_left(&replica.service.service, volume)));
             verdict.detached.extend(changes_mode.then(|| volume.clone()));
             return;
         }
@@ -405,6 +412,16 @@ impl<'a> Continuity<'a> {
         };
         let reported = self.survey.get(&home.node).and_then(|report| report.findings.get(name));
         !home.vacant && reported.is_none_or(|found| found.as_ref().is_some_and(Finding::has_content))
+    }
+
+    /// The note on data that `service` no longer has at its target. It may have it elsewhere, or another service may.
+    fn note_of_left(&self, service: &ServiceName, volume: &VolumeName) -> Note {
+        let stack = self.next_stack();
+        let mut users = [service].into_iter().chain(self.deploy.services.keys());
+        match users.find_map(|user| Some((user, stack.layout_of(user).find_target(&volume.0)?))) {
+            Some((user, target)) => Note::StillMounted { volume: volume.clone(), service: self.key(user), target },
+            None => self.note_of_unused(volume),
+        }
     }
 
     fn note_of_unused(&self, volume: &VolumeName) -> Note {

@@ -313,4 +313,6 @@ pub struct FoundHome {
     pub node: NodeId,
     /// The stack whose `dunlin rm --volumes` removes the volume or folder. `None` for an external volume.
     pub stack: Option<StackName>,
+    /// False for an empty folder, on which no program has worked yet.
+    pub may_have_data: bool,
 }

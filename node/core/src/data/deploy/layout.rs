@@ -106,6 +106,14 @@ impl Layout {
         self.0.iter().rfind(|(target, _)| is_within(path, target))
     }
 
+    /// The path of the container at which it may write to a named volume or a host path.
+    pub(super) fn find_target(&self, name: &str) -> Option<String> {
+        let mounts = self.0.iter().filter(|(_, source)| source.is_writable && !source.is_implicit);
+        let mut paths = mounts
+            .filter_map(|(target, source)| Some(format!("{target}{}", name.strip_prefix(source.name.as_ref()?)?)));
+        paths.find(|path| self.find(path).as_deref() == Some(name))
+    }
+
     /// Resolves a path in the container to the name of its mount's source, followed by the path inside that mount.
     pub(super) fn find(&self, path: &str) -> Option<String> {
         let (target, source) = self.mount_of(path)?;

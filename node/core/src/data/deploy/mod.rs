@@ -103,7 +103,7 @@ impl View {
     #[must_use]
     pub fn with_homes(&self, decided: &Decided) -> Self {
         let mut view = self.clone();
-        for FoundHome { volume, node, stack } in decided.homes.iter().cloned() {
+        for FoundHome { volume, node, stack, .. } in decided.homes.iter().cloned() {
             view.set_home(&volume, Some(Home::new(Hlc::default(), node, stack)));
         }
         for file in &decided.detached {
@@ -243,7 +243,9 @@ impl Deploy {
             let node = node?;
             let finding = survey.get(&node).and_then(|report| report.findings.get(&volume)?.as_ref());
             let is_own = !external.contains(&volume) && finding.is_none_or(|finding| !finding.is_foreign);
-            Some(FoundHome { volume, node, stack: is_own.then(|| self.stack.clone()) })
+            // A volume with a device looks empty, whatever it holds.
+            let may_have_data = !volume.is_folder() || finding.is_none_or(Finding::has_content);
+            Some(FoundHome { volume, node, stack: is_own.then(|| self.stack.clone()), may_have_data })
         };
         found.into_iter().filter_map(home).collect()
     }

@@ -73,8 +73,14 @@ pub enum Note {
     FolderKept { written: String, kept: String, node: Option<String> },
     /// `--switch-data` names data that the services keep using.
     NotSwitched { volume: VolumeName },
+    /// A service no longer has this data at its target, but the data is mounted at another one, or by another service.
+    StillMounted { volume: VolumeName, service: ServiceKey, target: String },
     /// No service uses this data after the deploy.
     DataUnused { volume: VolumeName, node: Option<String> },
+    /// The first deploy on found data runs the image that this node has, although the registry has another.
+    ImageKept { image: String, node: String },
+    /// The node with found data did not say which image it has, so the first deploy runs the registry's.
+    ImageNotKept { image: String, node: String },
     /// Docker Compose still runs containers of a project with the stack's name.
     ComposeRuns(ComposeProject),
 }
@@ -82,7 +88,15 @@ pub enum Note {
 impl Note {
     /// False if the note only reports what dunlin does, and the user need not act.
     pub(super) const fn is_warning(&self) -> bool {
-        !matches!(self, Self::Found { .. } | Self::SlowToCopy(_) | Self::MayChange { .. } | Self::DataUnused { .. })
+        !matches!(
+            self,
+            Self::Found { .. }
+                | Self::ImageKept { .. }
+                | Self::SlowToCopy(_)
+                | Self::MayChange { .. }
+                | Self::StillMounted { .. }
+                | Self::DataUnused { .. }
+        )
     }
 }
 
@@ -315,7 +329,9 @@ impl ComposeProject {
         let Self { stack, node, containers } = self;
         Message {
             error: format!("Docker Compose still runs {} on {node}", listed(containers.clone())),
-            remedy: format!("stop it on that node: `docker compose -p {stack} down`"),
+            remedy: format!(
+                "`dunlin move-in` there keeps all its volumes; `docker compose -p {stack} down` drops anonymous ones"
+            ),
         }
     }
 }
@@ -326,32 +342,33 @@ impl fmt::Display for ComposeProject {
     }
 }
 
+fn write_not_asked(f: &mut fmt::Formatter<'_>, volume: &VolumeName, nodes: &[String]) -> fmt::Result {
+    write!(
+        f,
+        "{} starts empty, and {} did not answer; if its data is there: `dunlin volume home {} NODE`",
+        volume.describe(),
+        listed(nodes.to_vec()),
+        quoted(&volume.0)
+    )
+}
+
+fn write_being_written(f: &mut fmt::Formatter<'_>, volume: &VolumeName, node: &str, writers: &[String]) -> fmt::Result {
+    let by = if writers.is_empty() { String::new() } else { format!(" by {}", listed(writers.to_vec())) };
+    write!(f, "{} is being written to on {node}{by}; stop the writes before its services start", volume.describe())
+}
+
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Found { volume, node } => write!(f, "{} is on {node}, so its services run there", volume.describe()),
-            Self::NotAsked { volume, nodes } => write!(
-                f,
-                "{} starts empty, and {} did not answer; if its data is there: `dunlin volume home {} NODE`",
-                volume.describe(),
-                listed(nodes.clone()),
-                quoted(&volume.0)
-            ),
+            Self::NotAsked { volume, nodes } => write_not_asked(f, volume, nodes),
             Self::NotThere { volume, node } => {
                 write!(f, "{node} has no {}; its services wait until it is there", volume.describe())
             }
             Self::NotChecked { volume, node } => {
                 write!(f, "{node} did not report whether it has {}", volume.describe())
             }
-            Self::BeingWritten { volume, node, containers } => {
-                let by =
-                    if containers.is_empty() { String::new() } else { format!(" by {}", listed(containers.clone())) };
-                write!(
-                    f,
-                    "{} is being written to on {node}{by}; stop the writes before its services start",
-                    volume.describe()
-                )
-            }
+            Self::BeingWritten { volume, node, containers } => write_being_written(f, volume, node, containers),
             Self::SlowToCopy(SlowFile { path, file_system }) => write!(
                 f,
                 "{path:?} on {file_system} may be too large to copy while it changes; backups then need \
@@ -419,8 +436,18 @@ impl fmt::Display for Note {
             Self::IsEmpty { volume, node } => {
                 write!(f, "{} is empty on {node}; its services wait until it is restored", volume.describe())
             }
+            Self::StillMounted { volume, service, target } => {
+                write!(f, "{service} has {} in {target}, with its data", volume.describe())
+            }
             Self::DataUnused { volume, node } => {
                 write!(f, "{} is no longer used, and stays on {}", volume.describe(), place(node))
+            }
+            Self::ImageKept { image, node } => write!(
+                f,
+                "the data on {node} keeps that host's {image}, and not the registry's; to update it, deploy again"
+            ),
+            Self::ImageNotKept { image, node } => {
+                write!(f, "{node} did not say which image {image} it has, so the registry's may migrate the data there")
             }
             Self::ComposeRuns(project) => project.fmt(f),
         }

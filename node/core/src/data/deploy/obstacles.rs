@@ -35,6 +35,8 @@ pub enum Obstacle {
     Renamed { mount: RenamedMount, node: String },
     /// A service would no longer find its volume, folder or changed file at this path of the container.
     Replaces { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
+    /// A service would find its volume or folder at another path of the container.
+    OtherTarget { service: ServiceKey, volume: VolumeName, from: String, to: String },
     /// A new mount or mode would take an unnamed volume with data from a service.
     Hides { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
     /// The revision to roll back to mounts other data at this path of the container.
@@ -107,6 +109,13 @@ impl Obstacle {
             Self::Replaces { service, target, old, node } => (
                 format!("{service} would no longer find its data in {target}: {} on {}", old.describe(), place(node)),
                 format!("mount it as before, or continue without it: `--switch-data {}`", quoted(&old.0)),
+            ),
+            Self::OtherTarget { service, volume, from, to } => (
+                format!("{service} would find {} in {to}, and no longer in {from}", volume.describe()),
+                format!(
+                    "if its image looks there, confirm that; the data stays: `--switch-data {}`",
+                    quoted(&volume.0)
+                ),
             ),
             Self::Hides { service, target, old, node } => (
                 format!("{service} has data in {target} on {}, which it would no longer find", place(node)),

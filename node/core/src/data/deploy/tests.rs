@@ -441,7 +441,8 @@ fn running_compose_project_gets_a_note_or_blocks_the_deploy_if_it_writes_to_the_
         world.survey.get_mut(&node(2)).unwrap().containers.push(container);
         world
     };
-    let expected = "Docker Compose still runs shop-db-1 on n2; stop it on that node: `docker compose -p shop down`";
+    let expected = "Docker Compose still runs shop-db-1 on n2; `dunlin move-in` there keeps all its volumes; \
+                    `docker compose -p shop down` drops anonymous ones";
     assert_eq!(running(&[]).decide().notes.last().unwrap().to_string(), expected);
     assert_eq!(running(&["shop_data"]).refusal(), format!("volume shop_data is in use: {expected}"));
 }

@@ -48,10 +48,13 @@ impl Arrivals {
 
         let is_awaited = |dependency: &Dependency| {
             let first = ServiceKey { stack: service.stack.clone(), service: dependency.service.clone() };
+            // An image's own check may never pass, and must not make each takeover wait for that.
+            let is_unchecked = cluster.view.services().get(&first).is_some_and(|it| it.service.spec.health.is_none());
+            let until = if is_unchecked { StartCondition::Started } else { dependency.until };
             // A job that has finished does not run again.
             dependency.until != StartCondition::Finished
                 && self.contains(&first, now)
-                && !cluster.view.is_dependency_met(&service.stack, dependency)
+                && !cluster.view.is_dependency_met(&service.stack, &Dependency { until, ..dependency.clone() })
         };
         let starting = cluster.owned.map.values().filter(|other| other.record.phase == Phase::Starting);
         starting.filter(|other| now < other.start_at + SLOW_START).count() >= MAX_STARTS

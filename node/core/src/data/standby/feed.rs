@@ -1,6 +1,6 @@
 //! Chooses the standby of one group, keeps a stream of cuts going to it, and judges the state of its copy.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -16,8 +16,9 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
 use super::plan::Plan;
+use super::readiness::Preparations;
 use super::shorten;
-use crate::contract::{CopyCommand, FeedOutcome, Transfer};
+use crate::contract::{CopyCommand, FeedOutcome, Preparation, Readiness, Transfer};
 use crate::data::failover::conditions::is_in_force;
 use crate::data::moves::Mover;
 use crate::forecast::data_move::find_obstacle;
@@ -26,6 +27,7 @@ use crate::text::node_name;
 use crate::view::View;
 use crate::view::headers::{is_older, live_headers, zone_of};
 use crate::view::moves::{Stage, is_restore};
+use crate::view::processors::compare_processors;
 
 /// A copy that is older than this counts as behind.
 pub const MAX_LAG: Duration = Duration::from_secs(60);
@@ -41,10 +43,10 @@ const STANDBY_WAIT: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The pause between two searches for a standby, and between two checks that it could run the services.
-const SEARCH_PAUSE: Duration = Duration::from_secs(5);
-const SURVEY_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const SEARCH_PAUSE: Duration = Duration::from_secs(5);
+pub(super) const SURVEY_PAUSE: Duration = Duration::from_secs(60);
 /// The most nodes that one search asks whether they could run the services.
-const MAX_TRIED: usize = 8;
+pub(super) const MAX_TRIED: usize = 8;
 /// The most former standbys in a record.
 const MAX_FORMER: usize = 4;
 
@@ -111,8 +113,6 @@ struct Stream {
     attempt: u64,
     to: NodeId,
     transfer: Transfer,
-    /// The host paths that the standby was last asked for.
-    paths: BTreeSet<String>,
     /// The lineages of its cuts, until the first has arrived.
     offered: Lineages,
     has_cut: bool,
@@ -146,6 +146,7 @@ pub(super) struct Feed {
     survey_at: Instant,
     /// When to check again that the standby could run the services. An obstacle keeps the group from being armed.
     obstacle_at: Instant,
+    preparations: Preparations,
     concerns: BTreeMap<Concern, String>,
 }
 
@@ -175,6 +176,7 @@ impl Feed {
             search_at: now,
             survey_at: now,
             obstacle_at: now,
+            preparations: Preparations::default(),
             concerns: own.map(|record| record.concerns.clone()).unwrap_or_default(),
         }
     }
@@ -203,7 +205,16 @@ impl Feed {
 
     pub(super) fn forget_refusals(&mut self) {
         self.refused.clear();
+        self.preparations.forget_refusals();
         self.retry_at = Instant::ZERO;
+    }
+
+    /// An image that is on its way is no concern: a takeover that waits for it is better than none.
+    pub(super) fn on_prepared(&mut self, view: &View, request: &Preparation, readiness: Readiness, now: Instant) {
+        let lack = self.preparations.on_answer(view, request, readiness, now);
+        if self.preparations.is_standby_request(request) {
+            self.set_concern(Concern::NoImage, lack);
+        }
     }
 
     /// Records news of the running stream. Returns false if the group's record cannot change with it.
@@ -242,6 +253,7 @@ impl Feed {
             }
             FeedOutcome::Refused(why) => {
                 self.refused.insert(*to, (now, shorten(&why)));
+                self.preparations.on_refusal(*to, now);
                 self.waits_since = None;
                 self.fail(Some(&why), now);
             }
@@ -286,6 +298,7 @@ impl Feed {
         }
         if own.is_none() {
             self.unfit_since = None;
+            self.preparations.restart();
             self.concerns.retain(|concern, _| matches!(concern, Concern::MissedWrite | Concern::Damaged));
         }
         self.update_wait(tick, standby);
@@ -345,7 +358,7 @@ impl Feed {
         known.collect()
     }
 
-    fn choose_standby(&mut self, tick: &Tick<'_>) -> Option<NodeId> {
+    fn choose_standby(&mut self, tick: &mut Tick<'_>) -> Option<NodeId> {
         let Snapshot { me, view, gossip, .. } = tick.cluster;
         let now = tick.now;
         let members = &tick.plan.members;
@@ -375,27 +388,46 @@ impl Feed {
         let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| is_in_force(view, record));
         let kept = current.filter(|node| !is_overdue || view.is_up(*node) || may_be_replaced || !backs_up_alone());
         let fallback = kept.or_else(|| (named == Some(me) || backs_up_alone()).then_some(me));
+        if is_useless || self.stream.is_none() || !self.preparations.wants_replacement(view) {
+            self.preparations.stop_search();
+        } else {
+            let ranked = self.rank_others(tick, current);
+            if let Some(node) = self.preparations.find_replacement(tick, ranked) {
+                return Some(node);
+            }
+        }
         if !(is_useless || is_overdue) || now < self.search_at {
             return fallback;
         }
         self.search_at = now + SEARCH_PAUSE;
-        let is_eligible = |(node, header): &(NodeId, &NodeHeader)| {
-            can_keep_copies(view, *node, header)
-                && !self.refused.contains_key(node)
-                && is_other_member(node)
-                && Some(*node) != current
-                && !view.awaits_release(*node, members.keys())
-        };
-        let zone = zone_of(view, me);
-        let mut ranked: Vec<_> = live_headers(view).filter(is_eligible).collect();
-        ranked.sort_by_cached_key(|(node, _)| (zone_of(view, *node) == zone, mix(tick.plan.id.0, hash64(&node.0))));
-        let mut tried = ranked.iter().map(|(node, _)| *node).take(MAX_TRIED);
+        let ranked = self.rank_others(tick, current);
+        let mut tried = ranked.iter().copied().take(MAX_TRIED);
         let able = tried.find(|node| find_obstacle(view, &tick.plan.set, *node).is_none());
-        let found = able.or_else(|| ranked.first().map(|(node, _)| *node).filter(|_| is_useless));
+        let found = able.or_else(|| ranked.first().copied().filter(|_| is_useless));
         if found.is_some() {
             self.search_at = now;
         }
         found.or(fallback)
+    }
+
+    /// The nodes that could take the copy from the `current` standby. Those with the home's processor come first, and
+    /// among them those of another zone.
+    fn rank_others(&self, tick: &Tick<'_>, current: Option<NodeId>) -> Vec<NodeId> {
+        let Snapshot { me, view, gossip, .. } = tick.cluster;
+        let is_eligible = |(node, header): &(NodeId, &NodeHeader)| {
+            can_keep_copies(view, *node, header)
+                && !self.refused.contains_key(node)
+                && gossip.roster().admits(*node)
+                && ![Some(me), current].contains(&Some(*node))
+                && !view.awaits_release(*node, tick.plan.members.keys())
+        };
+        let zone = zone_of(view, me);
+        let mut ranked: Vec<NodeId> = live_headers(view).filter(is_eligible).map(|(node, _)| node).collect();
+        ranked.sort_by_cached_key(|node| {
+            let has_other_processor = compare_processors(view, me, *node).is_some();
+            (has_other_processor, zone_of(view, *node) == zone, mix(tick.plan.id.0, hash64(&node.0)))
+        });
+        ranked
     }
 
     fn update_wait(&mut self, tick: &Tick<'_>, standby: Option<NodeId>) {
@@ -444,40 +476,25 @@ impl Feed {
             *tick.attempts += 1;
             let attempt = *tick.attempts;
             tick.commands.push(CopyCommand::Feed { attempt, to, transfer: transfer.clone() });
-            self.stream = Some(Stream {
-                attempt,
-                to,
-                transfer,
-                paths: BTreeSet::new(),
-                offered: Lineages::new(),
-                has_cut: false,
-            });
+            self.stream = Some(Stream { attempt, to, transfer, offered: Lineages::new(), has_cut: false });
         }
     }
 
     /// Checks that the standby could run the services, and has it fetch their images.
     fn survey(&mut self, tick: &mut Tick<'_>, standby: NodeId) {
         let view = tick.cluster.view;
-        let paths = view.host_paths_of(&tick.plan.set);
-        if let Some(stream) = self.stream.as_mut().filter(|_| standby != view.me())
-            && (self.survey_at <= tick.now || stream.paths != paths)
-        {
-            stream.paths.clone_from(&paths);
-            self.survey_at = tick.now + SURVEY_PAUSE;
-            self.obstacle_at = tick.now;
-            tick.commands.push(CopyCommand::Prepare {
-                group: tick.plan.id,
-                attempt: stream.attempt,
-                to: standby,
-                images: view.images_of(&tick.plan.set),
-                paths,
-            });
-            self.set_concern(Concern::Unguarded, None);
-        }
-        if self.stream.is_some() && self.obstacle_at <= tick.now && standby != view.me() {
-            let obstacle = find_obstacle(view, &tick.plan.set, standby);
-            self.obstacle_at = tick.now + if obstacle.is_some() { SEARCH_PAUSE } else { SURVEY_PAUSE };
-            self.set_concern(Concern::CannotRun, obstacle);
+        if self.stream.is_some() && standby != view.me() {
+            let has_new_needs = self.preparations.prepare_standby(tick, standby);
+            if has_new_needs || self.survey_at <= tick.now {
+                self.survey_at = tick.now + SURVEY_PAUSE;
+                self.obstacle_at = tick.now;
+                self.set_concern(Concern::Unguarded, None);
+            }
+            if self.obstacle_at <= tick.now {
+                let obstacle = find_obstacle(view, &tick.plan.set, standby);
+                self.obstacle_at = tick.now + if obstacle.is_some() { SEARCH_PAUSE } else { SURVEY_PAUSE };
+                self.set_concern(Concern::CannotRun, obstacle);
+            }
         }
         let is_unfit = !view.is_up(standby) || self.concerns.contains_key(&Concern::CannotRun);
         self.unfit_since = is_unfit.then(|| self.unfit_since.unwrap_or(tick.now));

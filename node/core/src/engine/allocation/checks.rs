@@ -1,18 +1,37 @@
 //! Sends the health checks of own allocations to the driver, and acts on their results.
 
 use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
 
-use dunlin_gossip::model::{AllocId, DriverKind, Phase};
+use dunlin_gossip::model::{AllocId, DriverKind, ImageHealth, Phase};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
+use crate::allocation::checks::SideCheck;
 use crate::allocation::drive::shorten;
 use crate::allocation::ending::describe_failed_checks;
 use crate::allocation::probe::HealthChange;
 use crate::allocation::state::Trigger;
-use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome};
+use crate::contract::{ContainerFacts, DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome};
 use crate::engine::Node;
 
 impl Node {
+    /// Handles the driver's facts about a container that is about to start, or that was adopted.
+    pub(super) fn on_inspected(&mut self, id: AllocId, attempt: u32, facts: ContainerFacts, now: Instant) {
+        let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.attempt == attempt) else { return };
+        match own.record.phase {
+            Phase::Starting => own.set_facts(facts),
+            Phase::Running if own.side_check.is_none() && !own.has_own_check() => {
+                own.set_facts(facts);
+                if own.service.is_some() && !own.is_paused {
+                    own.begin_side_check(now);
+                    self.on_own_changed(id, now, false);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Handles the result of a health check. A result is ignored if the run is already being stopped.
     pub(super) fn on_health_result(
         &mut self,
@@ -23,38 +42,79 @@ impl Node {
         wall: Wall,
     ) {
         let Some(own) = self.owned.map.get_mut(&id).filter(|own| !own.killing) else { return };
-        let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
-        let start_interval = own.spec().and_then(|spec| spec.workload.start_interval());
+        let Some((check, start_interval)) = own.check() else { return };
+        let Some(mut health) = own.health.clone() else { return };
         let lacks_engine = own.is_checked_by_engine() && !self.config.header.drivers.contains(&DriverKind::Docker);
-        let Some(health) = own.health.as_mut() else { return };
-        if *outcome == ProbeOutcome::Unknown || (lacks_engine && *outcome != ProbeOutcome::Passed) {
-            return health.skip(token, check, now);
-        }
-        let change = health.record_result(token, *outcome == ProbeOutcome::Passed, check, start_interval, now);
+        let change = if *outcome == ProbeOutcome::Unknown || (lacks_engine && *outcome != ProbeOutcome::Passed) {
+            health.skip(token, check, now);
+            HealthChange::Unchanged
+        } else {
+            health.record_result(token, *outcome == ProbeOutcome::Passed, check, start_interval, now)
+        };
         let retries = check.retries;
-        match change {
-            HealthChange::Unchanged => {}
-            HealthChange::Healthy => {
-                if own.step(Trigger::Pass) {
-                    own.mark_ready(now);
-                    own.unhealthy_since = None;
-                    self.on_own_changed(id, now, true);
-                }
+        own.health = Some(health);
+
+        let failure = match (change, outcome) {
+            (HealthChange::Unchanged, _) => return,
+            (HealthChange::Unhealthy, ProbeOutcome::Failed(why)) => Some(describe_failed_checks(retries, why)),
+            (HealthChange::Healthy | HealthChange::Unhealthy, _) => None,
+        };
+        if own.has_own_check() {
+            self.set_health(id, failure.as_deref(), now, wall);
+        } else {
+            self.set_side_result(id, failure, now, wall);
+        }
+    }
+
+    /// Makes a run healthy, or unhealthy for this failure of its service's check.
+    fn set_health(&mut self, id: AllocId, failure: Option<&str>, now: Instant, wall: Wall) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if !own.step(if failure.is_some() { Trigger::Fail } else { Trigger::Pass }) {
+            return;
+        }
+        let Some(failure) = failure else {
+            own.mark_ready(now);
+            own.unhealthy_since = None;
+            own.finish_first_start();
+            return self.on_own_changed(id, now, true);
+        };
+
+        let text = shorten(failure);
+        own.record.ready = false;
+        own.record.detail.clone_from(&text);
+        own.unhealthy_since = Some(now);
+        // A rollback would interrupt it.
+        let is_first_start = own.record.is_in_first_start();
+        self.on_own_changed(id, now, true);
+        if !is_first_start && !self.has_paused_neighbour(id) {
+            self.count_rollout_failure(id, &text, now, wall);
+        }
+    }
+
+    /// Records the verdict of a side check. Either verdict ends a first start, because such a check may never pass.
+    fn set_side_result(&mut self, id: AllocId, failure: Option<String>, now: Instant, wall: Wall) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        own.finish_first_start();
+        if own.side_check.take_if(|check| matches!(**check, SideCheck::Ports { .. })).is_some() {
+            own.health = None;
+            return self.on_own_changed(id, now, true);
+        }
+        let Some(failure) = failure else {
+            own.record.image_health = Some(Box::new(ImageHealth::Healthy));
+            if core::mem::take(&mut own.record.awaits_image_check) {
+                // The rollout's `monitor` period begins now.
+                own.ready_at = Some(now);
             }
-            HealthChange::Unhealthy => {
-                if own.step(Trigger::Fail) {
-                    own.record.ready = false;
-                    if let ProbeOutcome::Failed(why) = outcome {
-                        own.record.detail = shorten(&describe_failed_checks(retries, why));
-                    }
-                    own.unhealthy_since = Some(now);
-                    let text = own.record.detail.clone();
-                    self.on_own_changed(id, now, true);
-                    if !self.has_paused_neighbour(id) {
-                        self.count_rollout_failure(id, &text, now, wall);
-                    }
-                }
-            }
+            return self.on_own_changed(id, now, true);
+        };
+
+        // Some images have a check that never passes with a user's settings. That must not fail each of their updates.
+        let is_regression = own.record.awaits_image_check || own.record.is_healthy();
+        let text = shorten(&format!("its image's {failure}"));
+        own.record.image_health = Some(Box::new(ImageHealth::Unhealthy(text.clone())));
+        self.on_own_changed(id, now, true);
+        if is_regression {
+            self.count_rollout_failure(id, &text, now, wall);
         }
     }
 
@@ -64,17 +124,20 @@ impl Node {
         if own.killing || !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
             return;
         }
-        let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
+        let Some(timeout) = own.check().map(|(check, _)| check.timeout) else { return };
         let patience =
-            check.timeout.saturating_add(if own.is_checked_by_engine() { EXEC_START_PATIENCE } else { Duration::ZERO });
-        let Some(health) = own.health.as_mut() else { return };
+            timeout.saturating_add(if own.is_checked_by_engine() { EXEC_START_PATIENCE } else { Duration::ZERO });
         let token = self.owned.tokens;
-        if !health.begin_probe(token, patience, now) {
+        if !own.health.as_mut().is_some_and(|health| health.begin_probe(token, patience, now)) {
             return;
         }
         self.owned.tokens += 1;
+        let Some((check, _)) = own.check() else { return };
         let trial = Box::new(own.probe_request(check, &self.config.header));
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
+        if let Some(side_check) = &mut own.side_check {
+            side_check.advance();
+        }
     }
 
     /// Makes an allocation ready if it has waited for `MIN_UPTIME`.

@@ -17,7 +17,7 @@ use crate::allocation::drive::{MAX_RESENDS, RESEND, shorten};
 use crate::allocation::env::{default_variables, device_numbers, environment};
 use crate::allocation::restart::Verdict;
 use crate::allocation::state::{Next, Trigger, next};
-use crate::allocation::{AddressState, Durability, Health, LAZY_DELAY, OwnAllocation};
+use crate::allocation::{AddressState, Durability, LAZY_DELAY, OwnAllocation};
 use crate::contract::{
     AllocationEvent, ClaimEvent, DriverCommand, DriverEvent, Exit, Output, Outputs, ProbeOutcome, StartFailure,
     StartSpec,
@@ -34,7 +34,11 @@ impl Node {
     /// Handles an event from the driver.
     pub(crate) fn on_driver(&mut self, event: DriverEvent, now: Instant, wall: Wall, out: &mut Outputs) {
         match event {
-            DriverEvent::Started { alloc, attempt, instance } => self.on_started(alloc, attempt, instance, now, out),
+            DriverEvent::Pulling { alloc, pull } => self.on_pulling(alloc, pull, now),
+            DriverEvent::Inspected { alloc, attempt, facts } => self.on_inspected(alloc, attempt, *facts, now),
+            DriverEvent::Started { alloc, attempt, instance } => {
+                self.on_started(alloc, attempt, instance, now, wall, out);
+            }
             DriverEvent::StartFailed { alloc, attempt, failure } => {
                 self.on_start_failed(alloc, attempt, failure, now, wall, out);
             }
@@ -65,6 +69,7 @@ impl Node {
         attempt: u32,
         instance: Option<core::net::IpAddr>,
         now: Instant,
+        wall: Wall,
         out: &mut Outputs,
     ) {
         self.homes.on_started(snapshot!(self), id);
@@ -81,13 +86,11 @@ impl Node {
             own.record.detail = crate::allocation::ending::ENGINE_WAS_AWAY.to_string();
         }
         own.set_endpoint(instance, &self.config.header, now);
-        if own.spec().is_some_and(|s| s.health.is_some()) {
-            own.health = Some(Health::begin(now, false, own.has_had_data()));
-            self.on_own_changed(id, now, false);
-        } else {
-            own.begin_unchecked(now);
-            self.on_own_changed(id, now, true);
-        }
+        own.end_pull();
+        own.begin_first_start(&self.view, id, wall);
+        own.begin_new_checks(now);
+        let is_urgent = !own.has_own_check() || own.record.first_start.is_some();
+        self.on_own_changed(id, now, is_urgent);
         self.lift_refusals_after_start(id, now);
         self.send_health_check(id, now, out);
     }
@@ -170,8 +173,11 @@ impl Node {
         // The refusal lets the next owner know whether the replica was ever ready.
         let never_ready = !own.record.ready_once && !own.was_ready;
         let detail = own.describe_end(exit);
-        if verdict != Verdict::Final(true) {
+        if verdict == Verdict::Final(true) {
+            own.finish_first_start();
+        } else {
             own.record_exit(exit, detail.clone(), wall);
+            own.fail_first_start(id, exit, &detail, now, wall);
         }
         own.reset_run(detail.clone());
         let replica = own.record.replica.clone();
@@ -227,9 +233,14 @@ impl Node {
         }
         self.enforce_job_timeout(id, now, out);
         self.expire_fetch(id, now, wall);
+        self.expire_pull(id, now);
         self.check_uptime(id, now);
         self.try_start(id, now, out);
         let Some(own) = self.owned.map.get_mut(&id) else { return };
+        // The driver enforces the check's timeout. On an overloaded host, its result may be waiting unread.
+        if let Some(health) = &mut own.health {
+            health.extend_overdue(self.gossip.input_lag(now), now);
+        }
         if let Some(token) = own.health.as_ref().and_then(|h| h.overdue(now)) {
             let late = ProbeOutcome::Failed("the probe was not answered in time".to_string());
             self.on_health_result(id, token, &late, now, wall);
@@ -438,6 +449,7 @@ impl Node {
                 own.record.ready = false;
                 own.record.detail = String::from(why);
                 own.health = None;
+                own.end_pull();
                 own.resends = 0;
                 self.on_own_changed(id, now, true);
                 self.send_stop_after(id, linger, now, out);

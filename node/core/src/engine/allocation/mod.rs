@@ -12,6 +12,7 @@ mod pause;
 mod port;
 mod port_scan;
 mod publish;
+mod pull;
 mod routing;
 mod shed;
 mod stray;

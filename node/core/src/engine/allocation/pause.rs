@@ -5,7 +5,6 @@ use alloc::string::ToString;
 use dunlin_gossip::model::{AllocId, Phase};
 use dunlin_gossip::time::Instant;
 
-use crate::allocation::Health;
 use crate::contract::AllocationEvent;
 use crate::engine::Node;
 
@@ -29,8 +28,8 @@ impl Node {
             own.unhealthy_since = None;
         } else {
             own.record.detail.clear();
-            if own.spec().is_some_and(|spec| spec.health.is_some()) {
-                own.health = Some(Health::begin(now, false, !own.well));
+            if own.has_own_check() {
+                own.begin_probes(now, false, !own.well);
             } else {
                 own.begin_checks(now);
             }

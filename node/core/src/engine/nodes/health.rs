@@ -4,7 +4,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, HostFault, HostFaults, Phase, VolumeName};
+use dunlin_gossip::model::{AgentFault, AllocId, HostFault, HostFaults, Phase, VolumeName};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
@@ -36,6 +36,14 @@ impl Node {
         }
         if self.gossip.disk_stall().is_some() {
             self.release_unwritten_claims(now, out);
+        }
+    }
+
+    /// Publishes the lasting faults that the agent has found.
+    pub(crate) fn on_agent_faults(&mut self, faults: Vec<AgentFault>) {
+        if faults != self.config.header.agent_faults {
+            self.config.header.agent_faults = faults;
+            self.republish_header();
         }
     }
 

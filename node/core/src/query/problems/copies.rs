@@ -20,6 +20,7 @@ use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::text::{listed, node_name, span};
 use crate::view::View;
 use crate::view::copies::RENAMED;
+use crate::view::processors::warn_of_other_processor;
 
 /// The problems of all groups and all old data.
 pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
@@ -35,6 +36,7 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         } else {
             own.extend(of_failover(node, *id, group, wall));
         }
+        own.extend(of_processor(view, group));
         rows.extend(own);
     }
     for (id, old) in view.copies.old_data.iter() {
@@ -195,6 +197,21 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
         caused_by,
         ..ProblemRow::new(&reason, "volume", first.to_string(), text)
     })
+}
+
+/// An operator who has named the standby has accepted its processor.
+fn of_processor(view: &View, group: &DataGroup) -> Option<ProblemRow> {
+    let text = warn_of_other_processor(view, group)?;
+    if group.members.keys().find_map(|name| view.protection_of(name)?.standby) == group.standby {
+        return None;
+    }
+    let first = group.members.keys().next()?.to_string();
+    let level = if view.wants_failover(group) { "failover" } else { "standby" };
+    let standby = node_name(view, group.standby?);
+    let remedy =
+        format!("dunlin volume protect {level} {} --on {standby} # to accept that; or add a host", quoted(&first));
+    let row = ProblemRow::new(&ProblemReason::StandbyOtherProcessor, "volume", first, text);
+    Some(ProblemRow { node: Some(home_name(view, group.home)), remedy, ..row })
 }
 
 fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {

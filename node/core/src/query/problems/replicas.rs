@@ -62,6 +62,7 @@ pub(super) fn problems(
 ) -> Vec<ProblemRow> {
     let view = node.view();
     let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, current, at, id, alloc, wall));
+    let half_made = view.of_service(key).filter_map(|(at, id, alloc)| of_first_start(node, at, id, alloc, wall));
     let ended = failed_slots(node, key, current).into_iter().map(|end| Case {
         reason: ProblemReason::JobFailed,
         replica: &end.replica,
@@ -73,7 +74,7 @@ pub(super) fn problems(
     let unplaced = waiting.iter().filter_map(|waiting| of_waiting(node, waiting, has_failed));
     // The first replica stays the example, so that the row changes rarely.
     let mut groups: BTreeMap<usize, (Case<'_>, usize)> = BTreeMap::new();
-    for case in placed.chain(ended).chain(unplaced) {
+    for case in placed.chain(half_made).chain(ended).chain(unplaced) {
         let since = case.since;
         let has_own_cause = case.caused_by.is_none();
         let (example, count) = groups.entry(case.reason.rank()).or_insert((case, 0));
@@ -95,7 +96,9 @@ fn of_allocation<'a>(
     wall: Wall,
 ) -> Option<Case<'a>> {
     let view = node.view();
-    if (alloc.ready && alloc.restarts == 0) || !view.is_up(at) || view.finish(&alloc.replica).is_some() {
+    let image_failure = alloc.image_check_failure();
+    let is_well = alloc.ready && alloc.restarts == 0 && image_failure.is_none();
+    if is_well || !view.is_up(at) || view.finish(&alloc.replica).is_some() {
         return None;
     }
     let written = || node.gossip().state().value(&RecordId::allocation(at, id)).map(|record| record.hlc().wall());
@@ -105,10 +108,15 @@ fn of_allocation<'a>(
     let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);
     let (reason, since, why) = match alloc.phase {
         Phase::Failed if alloc.revision == current.revision && current.service.mode.job().is_none() => {
-            (ProblemReason::ReplicaFailed, written(), &alloc.detail)
+            (ProblemReason::ReplicaFailed, written(), alloc.detail.as_str())
         }
         Phase::Failed | Phase::Exited | Phase::Stopping => return None,
-        Phase::Unhealthy if count < 2 => (ProblemReason::Unhealthy, written(), &alloc.detail),
+        Phase::Unhealthy if count < 2 => (ProblemReason::Unhealthy, written(), alloc.detail.as_str()),
+        _ if count < 2
+            && let Some(why) = image_failure =>
+        {
+            (ProblemReason::Unhealthy, written(), why)
+        }
         // A reboot restarts every replica, and is no fault of theirs.
         _ if count == 1 && alloc.ready && crashes.is_some_and(|crashes| is_from_reboot(alloc, crashes)) => return None,
         _ if count > 0 => {
@@ -116,15 +124,16 @@ fn of_allocation<'a>(
             let since = if alloc.ready_once { crashes.map(|c| c.first).or_else(written) } else { Some(alloc.since) };
             let known = [crashes.map(|c| &c.detail), Some(&alloc.detail), alloc.last_exit.as_ref().map(|e| &e.detail)];
             let why = known.into_iter().flatten().find(|why| !why.is_empty()).unwrap_or(&alloc.detail);
-            (if is_loop { ProblemReason::CrashLoop } else { ProblemReason::Crashed }, since, why)
+            (if is_loop { ProblemReason::CrashLoop } else { ProblemReason::Crashed }, since, why.as_str())
         }
-        _ if !alloc.ready_once && alloc.since.plus(SLOW_START) <= wall => {
-            (ProblemReason::SlowStart, Some(alloc.since), &alloc.detail)
+        // The record is written at the end of a pull too, so the time of the pull does not count.
+        _ if !alloc.ready_once && !alloc.is_pulling() && written().unwrap_or(alloc.since).plus(SLOW_START) <= wall => {
+            (ProblemReason::SlowStart, Some(alloc.since), alloc.detail.as_str())
         }
         _ => {
             let exit = alloc.last_exit.as_ref().filter(|exit| exit.kind != ExitKind::Unobserved)?;
             let is_recent = wall < exit.at.plus(RESTART_SHOWN) && current.service.mode.job().is_none();
-            (ProblemReason::Restarted, Some(is_recent.then_some(exit.at)?), &exit.detail)
+            (ProblemReason::Restarted, Some(is_recent.then_some(exit.at)?), exit.detail.as_str())
         }
     };
     Some(Case {
@@ -133,6 +142,19 @@ fn of_allocation<'a>(
         since,
         caused_by: None,
         source: Source::Allocation(at, id, alloc, why),
+    })
+}
+
+/// The problem of a first start that has failed. Only the next start shows whether it has written anything.
+fn of_first_start<'a>(node: &Node, at: NodeId, id: AllocId, alloc: &'a Allocation, wall: Wall) -> Option<Case<'a>> {
+    let failure = alloc.first_start.as_ref()?.failure.as_ref()?;
+    let is_known = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy | Phase::Failed);
+    (is_known && node.view().is_up(at) && wall < failure.at.plus(RESTART_SHOWN)).then(|| Case {
+        reason: ProblemReason::FirstStartFailed,
+        replica: &alloc.replica,
+        since: Some(failure.at),
+        caused_by: None,
+        source: Source::Allocation(at, id, alloc, &failure.detail),
     })
 }
 
@@ -269,6 +291,9 @@ fn describe(reason: &ProblemReason, count: usize, wanted: usize) -> String {
         ProblemReason::Unhealthy => ("is unhealthy", "are unhealthy"),
         ProblemReason::StartFailed => ("cannot start", "cannot start"),
         ProblemReason::Unplaced => ("has no node", "have no node"),
+        ProblemReason::FirstStartFailed => {
+            ("may have half-made data after a failed first start", "may have half-made data after a failed first start")
+        }
         ProblemReason::SlowStart => ("is still not ready", "are still not ready"),
         _ => ("has failed", "have failed"),
     };

@@ -37,8 +37,9 @@ impl Turns {
     }
 
     /// Follows a rollout that starts new replicas first. Any node may have to start them, not only the owners.
+    /// Forgets the progress of a removed service.
     pub(crate) fn watch(&mut self, view: &View, service: &ServiceKey, now: Instant) {
-        if view.update_policy(service).order == UpdateOrder::StartFirst {
+        if view.update_policy(service).order == UpdateOrder::StartFirst || !view.services().contains_key(service) {
             self.advance(view, service, now);
         }
     }

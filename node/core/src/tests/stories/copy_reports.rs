@@ -109,7 +109,7 @@ fn standby_that_is_lost_or_incomplete_is_no_copy() {
 }
 
 /// Arms the group of [`with_standby`].
-fn arm(view: &mut View) {
+pub(super) fn arm(view: &mut View) {
     let group = &view.data_groups()[&GROUP];
     let record = Succession {
         term: Term::default(),
@@ -122,7 +122,7 @@ fn arm(view: &mut View) {
     view.copies.successions.set(GROUP, Some(record.into()));
 }
 
-fn lose_with_voters(view: &View, is_lost: impl Fn(&str) -> bool) -> Supposed {
+pub(super) fn lose_with_voters(view: &View, is_lost: impl Fn(&str) -> bool) -> Supposed {
     let lost: Vec<&str> = ["n0", "n1", "n2"].into_iter().filter(|name| is_lost(name)).collect();
     suppose(view, &[0, 1, 2].map(id), &[Change::Lose(format!("node={}", lost.join(",")))]).expect("known nodes")
 }
@@ -439,7 +439,7 @@ fn standby_is_asked_for_a_host_path_as_soon_as_a_deploy_adds_it() {
     written(&cluster.reply(request));
     let count_surveys = |cluster: &Cluster, count: usize| {
         let commands = cluster.hosts.iter().flat_map(|host| &host.copy_commands);
-        commands.filter(|it| matches!(it, CopyCommand::Prepare { paths, .. } if paths.len() == count)).count()
+        commands.filter(|it| matches!(it, CopyCommand::Prepare(request) if request.paths.len() == count)).count()
     };
     cluster.until("the first survey", 30, |f| count_surveys(f, 0) > 0);
     cluster.deploy(0, &[("db", mounting(&["data"], &["/etc/db.conf"]))]);

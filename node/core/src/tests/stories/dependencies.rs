@@ -6,7 +6,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
-use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Request, RolloutOrder, StartSpec};
+use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Request, RolloutOrder, StackRollback, StartSpec};
 use crate::query::{self, ask};
 use crate::tests::stories::cluster::{Cluster, Host, key, service};
 use crate::tests::stories::{order, refused, written};
@@ -248,6 +248,33 @@ fn undo_does_not_wait_for_dependencies() {
     let undo = cluster.request(1, Request::Rollout { service: key("web"), order, ack: Ack::Default, timeout });
     written(&cluster.reply(undo));
     cluster.until("it is back", 30, |f| (web(f, "1"), web(f, "2")) == (1, 0));
+}
+
+#[test]
+fn rollback_of_a_stack_starts_a_service_once_its_step_has_ended() {
+    for exit in [Exit::Code(0), Exit::Code(1)] {
+        let mut cluster = Cluster::prepared(3, |_, host| host.header.can_forward_ports = true);
+        for version in ["1", "2"] {
+            let mut services = shop(version);
+            services[1].1.spec.labels.insert(ServiceSpec::STEP_LABEL.into(), version.into());
+            written(&cluster.deploy(0, &services));
+            cluster.until("the step runs", 10, is_migrating);
+            end_migration(&mut cluster, Exit::Code(0));
+            cluster.until("it is up", 30, |f| web(f, version) == 2 && f.is_up("web", 2));
+        }
+
+        let stack = key("web").stack;
+        let node = cluster.hosts[0].node.as_ref().expect("it is up");
+        let (update, _) = node.view().updates_of(&stack).next_back().expect("an update");
+        let rollback = StackRollback { stack, update, sources: [].into() };
+        let undo = cluster.request(0, Request::RollBack { rollback, ack: Ack::All, timeout: Duration::from_secs(5) });
+        written(&cluster.reply(undo));
+        cluster.until("the old step runs", 10, is_migrating);
+        cluster.run(Duration::from_secs(10));
+        assert_eq!(web(&cluster, "1"), 0, "{}", cluster.describe());
+        end_migration(&mut cluster, exit);
+        cluster.until("it is back", 30, |f| (web(f, "1"), web(f, "2")) == (2, 0));
+    }
 }
 
 #[test]

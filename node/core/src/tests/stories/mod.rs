@@ -2,6 +2,7 @@
 
 mod access;
 mod acks;
+mod agent_faults;
 mod agents;
 mod autoscale;
 mod backup_expiry;
@@ -23,6 +24,7 @@ mod implicit_data;
 mod jobs;
 mod learnt_reservations;
 mod lost_host;
+mod move_in;
 mod moves;
 mod network;
 mod notify;
@@ -42,6 +44,8 @@ mod rollouts;
 mod secrets;
 mod spare_images;
 mod stand_ins;
+mod standby_images;
+mod startup;
 mod stops;
 mod together;
 mod tokens;

@@ -1,13 +1,12 @@
 //! Nodes fetch the image of a replica that they may have to take over.
 
-use dunlin_gossip::model::{Service, Workload};
+use dunlin_gossip::model::{Mode, Service, Workload};
 use dunlin_placement::K;
 
 use super::failures::{container, with_engines};
 use super::*;
 use crate::images::cache::CachePlan;
-use crate::images::eviction::{Need, Pressure};
-use crate::images::spares::{Spares, keeps_unused};
+use crate::images::spares::Spares;
 use crate::view::View;
 
 const PINNED: &str = "web:1@sha256:00";
@@ -64,6 +63,18 @@ fn no_node_fetches_a_bare_tag_or_the_image_of_a_service_that_is_tied_to_data() {
 }
 
 #[test]
+fn image_that_a_service_with_data_shares_is_fetched_for_the_service_without() {
+    let mut cluster = running(3, with_image(PINNED));
+    let mut tied = with_image(PINNED);
+    tied.spec.constraints.push(Constraint::on_volume("data"));
+    cluster.deploy(0, &[("web", with_image(PINNED)), ("db", tied)]);
+    cluster.until("it is up", 20, |f| f.is_up("db", 1));
+    let hosts = ["web", "db"].map(|name| cluster.placed(name)[0].1);
+    let others: Vec<usize> = (0..3).filter(|n| !hosts.contains(n)).collect();
+    assert_eq!(list_fetchers(&cluster), others);
+}
+
+#[test]
 fn image_of_an_earlier_revision_is_unused_and_no_longer_wanted() {
     let mut cluster = running(3, with_image(PINNED));
     cluster.deploy(0, &[("web", with_image("web:2@sha256:01"))]);
@@ -76,10 +87,12 @@ fn image_of_an_earlier_revision_is_unused_and_no_longer_wanted() {
 }
 
 #[test]
-fn node_keeps_an_earlier_image_for_a_rollback_unless_it_has_only_fetched_it() {
-    for need in [Need::LastRollback, Need::OldRollback] {
-        assert!(keeps_unused(need, Pressure::None, false));
-        assert!(keeps_unused(need, Pressure::Low, false));
-        assert!(!keeps_unused(need, Pressure::None, true));
+fn image_of_a_stopped_service_is_no_spare() {
+    let mut cluster = running(2, with_image(PINNED));
+    let stopped = Service { mode: Mode::Replicated(0), ..with_image(PINNED) };
+    cluster.deploy(0, &[("web", stopped)]);
+    cluster.run(Duration::from_secs(30));
+    for n in 0..2 {
+        assert_eq!(Spares::new(view(&cluster, n)), Spares::default());
     }
 }

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::Engine;
 use super::pulls::Job;
 use super::queue::{Queue, STALL_TIMEOUT};
+use super::release::receive_image;
 use super::stored::{check_architecture, give_to_engine, has_image};
 use crate::container::calls::{call, text};
 use crate::{Drivers, ImageSource, PullAnswer};
@@ -44,7 +45,11 @@ impl Drivers {
         match timeout(ANSWER_WITHIN, engine.pull_and_export(&store, docker, image)).await {
             Ok(Ok(())) => store.find_cached(image).map_or(PullAnswer::Declined, PullAnswer::Ready),
             Ok(Err(why)) => PullAnswer::Failed(why),
-            Err(_) => PullAnswer::Working { activity: engine.pulls.queue.activity() },
+            Err(_) => {
+                let measured = engine.measure_pull(image);
+                let (done_bytes, total_bytes) = measured.map_or((0, 0), |(it, _)| (it.done_bytes, it.total_bytes));
+                PullAnswer::Working { activity: engine.pulls.queue.activity(), done_bytes, total_bytes }
+            }
         }
     }
 }
@@ -66,6 +71,7 @@ impl Engine {
         let tagged = self.retention_name(image);
         let image = image.to_owned();
         let queue = Arc::clone(&self.pulls.queue);
+        let pulled = Arc::clone(&self.pulled);
         async move {
             let (Some(store), Some(pinned), Some(tagged)) = (store, pinned, tagged) else { return false };
             let _in_transfer = store.mark_in_transfer(pinned.as_str());
@@ -73,7 +79,10 @@ impl Engine {
                 // Fetch outside the queue: two nodes could otherwise fill their queues waiting for each other.
                 let Some(copy) = store.fetch_cached(&image).await? else { return Ok(false) };
                 check_architecture(&image, &copy)?;
-                queue.run(give_to_engine(&store, &docker, &copy, tagged)).await.map(|()| true)
+                let give = || queue.run(give_to_engine(&store, &docker, &pulled, &copy, tagged.clone()));
+                receive_image(Some(Arc::clone(&store)), &docker, &pulled, &image, give).await?;
+                pulled.record(&docker, &tagged, None).await;
+                Ok(true)
             };
             installed.await.unwrap_or_else(|why: String| {
                 tracing::warn!(image, why, "the cache did not deliver an image, so the engine pulls it");

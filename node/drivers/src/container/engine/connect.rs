@@ -1,4 +1,4 @@
-//! Makes the first contact with an engine.
+//! Pings an engine, and agrees on the version of its API. An upgrade may change that between any two pings.
 //!
 //! The headers of `/_ping` name the API's version and tell Podman from Docker. `/version` does too, but Podman asks the
 //! package manager for that answer, which takes seconds on a busy host.
@@ -21,20 +21,31 @@ pub(crate) fn host_from_environment() -> String {
 }
 
 impl Engine {
-    /// Returns a client for the newest version of the API that both sides know.
-    pub(super) async fn connect(&self) -> Result<Docker, Error> {
+    /// Returns a client for the newest version of the API that both sides know. That is `known` if it still fits.
+    pub(super) async fn connect(&self, known: Option<&Docker>) -> Result<Docker, Error> {
         let (head, _) = self.exchange(Method::GET, "/_ping", String::new()).await?;
+        let offered = head.headers.get("api-version").and_then(|value| parse_version(value.to_str().ok()?));
+        let common = offered.map(|offered| if offered < *API_DEFAULT_VERSION { offered } else { *API_DEFAULT_VERSION });
+        if let Some(known) = known {
+            if !head.status.is_success() {
+                let message = "it does not accept a ping".to_owned();
+                return Err(Error::DockerResponseServerError { status_code: head.status.as_u16(), message });
+            }
+            let Some(common) = common.filter(|common| *common != known.client_version()) else {
+                return Ok(known.clone());
+            };
+            tracing::info!(api = %common, "the container engine has another version now");
+        }
+
         self.is_podman.store(head.headers.contains_key("libpod-api-version"), Ordering::Relaxed);
         if self.is_podman() && self.shares_network_namespace().await {
             self.resolvers.expect_bridge();
         }
-        let client = |version| Docker::connect_with_unix(&self.host, CALL_TIMEOUT.as_secs(), version);
-        let offered = head.headers.get("api-version").and_then(|value| parse_version(value.to_str().ok()?));
-        match offered.filter(|_| head.status.is_success()) {
-            Some(offered) if offered < *API_DEFAULT_VERSION => client(&offered),
-            Some(_) => client(API_DEFAULT_VERSION),
+        let client = |version| Docker::connect_with_unix(&self.host, CALL_TIMEOUT.as_secs(), &version);
+        match common.filter(|_| head.status.is_success()) {
+            Some(common) => client(common),
             // A proxy in front of the engine may drop the header.
-            None => client(API_DEFAULT_VERSION)?.negotiate_version().await,
+            None => client(*API_DEFAULT_VERSION)?.negotiate_version().await,
         }
     }
 

@@ -2,13 +2,13 @@
 
 use bollard::models::{ContainerCreateBody, HostConfig, PortMap};
 use dunlin_core::contract::{StartFailure, StartSpec};
-use dunlin_gossip::model::{Image, Logging, Workload};
+use dunlin_gossip::model::{Image, Workload};
 
 use super::names::compose_labels;
-use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, image_env, start_failure};
+use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, facts, image_env, start_failure};
 use crate::container::calls::{status, text};
 use crate::container::volumes::{forbid_image_files, identify_volumes};
-use crate::container::{attach, bridge, logging, options};
+use crate::container::{attach, bridge, options};
 use crate::keeper::record;
 
 impl Engine {
@@ -42,6 +42,12 @@ impl Engine {
             false => String::new(),
         };
         let mut body = self.create_request(spec, image, run, bindings);
+        let log_defaults = Box::pin(self.find_log_defaults()).await.map_err(|error| {
+            tracing::warn!(%error, "start postponed: cannot get the engine's log driver");
+            CreateError::Failed(StartFailure::NoDriver)
+        })?;
+        let log_config = log_defaults.unwrap_or_default().configure(&image.options);
+        body.host_config.get_or_insert_default().log_config = Some(log_config);
         body.image = Some(self.find_name(&docker, &image.image).await);
         let is_pulled = body.image.as_ref() == Some(&image.image);
         image_env::drop_defaults(&docker, spec, &mut body).await?;
@@ -105,14 +111,11 @@ impl Engine {
                 compose_labels(&spec.replica.service).into_iter().chain(spec.labels.clone()).chain(labels).collect(),
             ),
             exposed_ports: Some(super::bindings::exposed_ports(spec).into_iter().collect()),
+            healthcheck: facts::override_check(&spec.labels),
             stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
             // The engine stops containers by itself when it shuts down.
             stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),
-            host_config: Some(HostConfig {
-                port_bindings: Some(bindings),
-                log_config: Some(logging::config(Logging::default())),
-                ..self.bounds(spec)
-            }),
+            host_config: Some(HostConfig { port_bindings: Some(bindings), ..self.bounds(spec) }),
             ..ContainerCreateBody::default()
         };
         options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);

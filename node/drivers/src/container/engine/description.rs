@@ -29,6 +29,8 @@ pub(crate) struct Description {
     pub(super) image_dir: Option<PathBuf>,
     /// The limits that it discards, because the kernel lacks their controller.
     pub(super) unenforced: Vec<Limit>,
+    /// The log driver of containers that name none.
+    pub(crate) log_driver: Option<String>,
     pub(super) registries: Arc<RegistrySettings>,
 }
 
@@ -48,6 +50,7 @@ impl Description {
             root_dir: root_dir.map(str::to_owned),
             image_dir,
             unenforced: limits.into_iter().filter(|(_, key)| info[key] == false).map(|(limit, _)| limit).collect(),
+            log_driver: info["LoggingDriver"].as_str().filter(|name| !name.is_empty()).map(str::to_owned),
             registries: Arc::new(RegistrySettings::read(info)),
         }
     }
@@ -57,11 +60,23 @@ impl Description {
 pub(super) type LastDescription = Mutex<Option<(Instant, Arc<Description>)>>;
 
 impl Engine {
+    /// Makes the next [`Self::describe`] ask the engine. A request that is under way gets a new answer anyway.
+    pub(super) fn forget_description(&self) {
+        if let Ok(mut last) = self.description.try_lock() {
+            *last = None;
+        }
+    }
+
     /// Describes the engine.
     pub(crate) async fn describe(&self) -> Result<Arc<Description>, Error> {
+        self.describe_newer_than(FRESH_FOR).await
+    }
+
+    /// Describes the engine as it was at most `max_age` ago.
+    pub(crate) async fn describe_newer_than(&self, max_age: Duration) -> Result<Arc<Description>, Error> {
         let docker = self.client().map_err(|_| Error::SocketNotFoundError(self.host.clone()))?;
         let mut last = self.description.lock().await;
-        if let Some((_, description)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
+        if let Some((_, description)) = last.as_ref().filter(|(at, _)| at.elapsed() < max_age) {
             return Ok(Arc::clone(description));
         }
         let info = call(self.request(&docker, Method::GET, "info", String::new())).await?;

@@ -7,23 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
 use dunlin_core::images::Reference;
+use dunlin_core::images::release::{self, SHORT_DIGEST};
 
 use super::Engine;
 use crate::Drivers;
 use crate::container::calls::call;
 
-/// Digits of a digest in a tag, as many as `docker images` shows of an id.
-const SHORT_DIGEST: usize = 12;
-/// Characters of the original tag in a retention tag. A tag has 128 at most.
-const MAX_TAG_PREFIX: usize = 96;
-
 impl Drivers {
-    /// Removes this cluster's retention tags from images that `in_use` does not name. The engine deletes an image with
-    /// its last tag, unless a container uses it.
-    pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
-        self.shared.engine.release_images(in_use).await;
-    }
-
     /// The bytes of each of these images that the engine has under its retention tag. None if it does not answer.
     pub async fn measure_images(&self, images: &BTreeSet<String>) -> Option<BTreeMap<String, u64>> {
         let engine = &self.shared.engine;
@@ -44,26 +34,6 @@ impl Drivers {
     }
 }
 
-impl Engine {
-    /// Removes the retention tags that no image in `in_use` has.
-    pub(crate) async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
-        let Ok(docker) = self.client() else { return };
-        // List first, so that a concurrent deploy does not lose its new tag.
-        let Ok(images) = call(docker.list_images(None::<ListImagesOptions>)).await else { return };
-        let Some(in_use) = in_use.await else { return };
-        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| self.retention_tag(image)).collect();
-        let is_kept = |name: &str| Reference::parse(name).tag.is_some_and(|tag| kept.contains(tag));
-        let suffix = self.tag_suffix();
-        for name in images.iter().flat_map(|image| &image.repo_tags).filter(|name| name.ends_with(&suffix)) {
-            if !is_kept(name)
-                && let Err(error) = call(docker.remove_image(name, None::<RemoveImageOptions>, None)).await
-            {
-                tracing::debug!(image = name, %error, "an image that no revision names stays for now");
-            }
-        }
-    }
-}
-
 /// Adds `:latest` to an image without a tag or digest. Otherwise the API would pull all tags.
 pub(crate) fn with_default_tag(image: &str) -> String {
     let tagged = image.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
@@ -78,17 +48,14 @@ pub(super) fn abbreviate(image: &str) -> &str {
 
 impl Engine {
     /// The suffix of this cluster's retention tags. Agents of other clusters may use the same engine.
-    fn tag_suffix(&self) -> String {
+    pub(super) fn tag_suffix(&self) -> String {
         let [a, b, ..] = self.cluster.0;
         format!("-dunlin{a:02x}{b:02x}")
     }
 
     /// The retention tag of an image. None if its reference has no digest.
     pub(super) fn retention_tag(&self, image: &str) -> Option<String> {
-        let Reference { tag, digest, .. } = Reference::parse(image);
-        let (_, digits) = digest?.split_once(':')?;
-        let tag = tag.unwrap_or("sha");
-        Some(format!("{tag:.MAX_TAG_PREFIX$}-{digits:.SHORT_DIGEST$}{}", self.tag_suffix()))
+        release::retention_tag(image, &self.tag_suffix())
     }
 
     /// The repository of an image with its retention tag. None if its reference has no digest.
@@ -106,13 +73,18 @@ impl Engine {
     /// Gives an image that was just pulled by digest the tag from the Compose file, as a pull by tag would, so that a
     /// deploy without a registry finds it. The tag is never taken from an image without a retention tag.
     pub(super) async fn move_plain_tag(&self, image: &str) {
-        let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
-        let Ok(docker) = self.client() else { return };
-        let may_move = match call(docker.inspect_image(&format!("{repository}:{tag}"))).await {
-            Ok(found) => found.repo_tags.iter().flatten().any(|name| name.ends_with(&self.tag_suffix())),
+        let Reference { repository, tag: Some(tag), digest: Some(digest) } = Reference::parse(image) else { return };
+        let (Ok(docker), Some(current)) = (self.client(), self.retention_tag(image)) else { return };
+        let plain = format!("{repository}:{tag}");
+        let may_move = match call(docker.inspect_image(&plain)).await {
+            Ok(found) => {
+                let has_tag = |end: &str| found.repo_tags.iter().flatten().any(|name| name.ends_with(end));
+                has_tag(&self.tag_suffix()) && !has_tag(&current)
+            }
             Err(error) => super::status(&error) == Some(404),
         };
         if may_move {
+            self.pulled.add_tag(digest, &plain).await;
             self.tag_image(image, tag).await;
         }
     }

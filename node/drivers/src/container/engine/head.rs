@@ -61,6 +61,8 @@ pub(super) enum LookupError {
     Refused { status: u16, text: String },
     #[error("{0}")]
     Unreachable(String),
+    #[error("the registry rejects the cluster's login")]
+    LoginRejected,
     #[error("the registry's answer has no valid digest")]
     NoDigest,
     #[error("that is not the name of an image")]

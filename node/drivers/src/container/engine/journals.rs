@@ -17,7 +17,7 @@ use bollard::models::{ContainerSummary, MountPoint};
 use dunlin_core::contract::{MoveFailure, NodeEvent, StartFailure, StartSpec};
 use dunlin_core::data::deploy::SQLITE;
 use dunlin_core::view::mounts::is_within;
-use dunlin_gossip::model::{ContainerOption, MountSource, ReplicaKey, Slot};
+use dunlin_gossip::model::{ContainerOption, FaultKind, MountSource, ReplicaKey, Slot};
 use records::{Archive, MountedFile};
 use tokio::time::timeout;
 
@@ -79,6 +79,7 @@ impl Engine {
         };
         let Err(error) = rescued.await else { return true };
         tracing::warn!(id, %error, "a container stays, because it may have the journal of a database");
+        self.faults.raise(FaultKind::CONTAINER_STAYS, id, format!("cannot save the journal of a database: {error}"));
         false
     }
 

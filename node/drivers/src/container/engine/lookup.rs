@@ -32,7 +32,11 @@ impl Drivers {
         engine.resolve(lookup).await.unwrap_or_else(|error| {
             let reason = one_line(&engine.logins.hide_password(&lookup.image, &error.to_string()));
             tracing::info!(image = lookup.image, reason, "cannot resolve the image's digest");
-            Resolved::Failed { reason, is_absent: error.is_absent() }
+            Resolved::Failed {
+                reason,
+                is_absent: error.is_absent(),
+                is_login_rejected: error == LookupError::LoginRejected,
+            }
         })
     }
 }
@@ -82,6 +86,7 @@ impl Engine {
     }
 
     async fn ask_registry(&self, image: &str) -> Result<Found, LookupError> {
+        self.logins.retry(image).await;
         let asked = async {
             let mut direct = pin!(self.ask_directly(image));
             if self.is_podman() {
@@ -90,7 +95,14 @@ impl Engine {
             match timeout(HEAD_START, &mut direct).await {
                 Ok(answer @ (Ok(_) | Err(LookupError::Refused { status: 404, .. }))) => answer,
                 // An answer to HEAD has no body, so the engine also gets the registry's own words for a refusal.
-                Ok(Err(_)) => self.ask_through_engine(image).await,
+                Ok(Err(own)) => match (own, self.ask_through_engine(image).await) {
+                    // The engine gives some refusals the status 500.
+                    (
+                        LookupError::Refused { status: status @ (401 | 403), .. },
+                        Err(LookupError::Refused { text, .. }),
+                    ) => Err(LookupError::Refused { status, text }),
+                    (_, answer) => answer,
+                },
                 Err(_slow) => tokio::select! {
                     Ok(found) = direct => Ok(found),
                     answer = self.ask_through_engine(image) => answer,
@@ -98,7 +110,14 @@ impl Engine {
             }
         };
         let silent = || LookupError::Unreachable(format!("no answer within {LOOKUP_TIMEOUT:?}"));
-        timeout(LOOKUP_TIMEOUT, asked).await.unwrap_or_else(|_| Err(silent()))
+        let answer = timeout(LOOKUP_TIMEOUT, asked).await.unwrap_or_else(|_| Err(silent()));
+        if matches!(&answer, Err(LookupError::Refused { status, .. }) if !matches!(status, 404 | 429)) {
+            self.logins.doubt(image);
+            if self.logins.is_rejected(image).await {
+                return Err(LookupError::LoginRejected);
+            }
+        }
+        answer
     }
 
     async fn ask_directly(&self, image: &str) -> Result<Found, LookupError> {

@@ -6,6 +6,8 @@ use std::os::unix::net::UnixListener;
 
 use dunlin_core::engines::Limit;
 use dunlin_core::images::{LocalImage, Lookup, Resolved};
+use dunlin_gossip::model::AgentFault;
+use dunlin_gossip::time::Wall;
 use futures_util::FutureExt as _;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -109,6 +111,7 @@ impl Fixture {
             let podman = if product == Product::Podman { "libpod-api-version: 5.8.2\r\n" } else { "" };
             let (status, body) = match request {
                 _ if request.contains("/_ping") => (200, Value::Null),
+                _ if request.contains("/auth ") => (401, json!({"message": "wrong password"})),
                 _ if request.contains("/info") => (200, info.clone()),
                 _ if request.contains("/containers/json") => (200, json!([])),
                 _ if request.contains("/containers/0f/json") => (200, json!({"Id": "0f"})),
@@ -139,6 +142,10 @@ impl Fixture {
     }
 }
 
+fn login(registry: &str) -> Login {
+    Login { registry: registry.to_owned(), username: "ann".to_owned(), password: "secret".to_owned(), since: Wall(1) }
+}
+
 fn count(log: &Log, start: &str, part: &str) -> usize {
     log.lock().unwrap().iter().filter(|line| line.starts_with(start) && line.contains(part)).count()
 }
@@ -158,15 +165,53 @@ async fn lookup_sends_no_get_of_a_manifest_with_either_engine() {
 async fn login_goes_to_its_registry_and_not_to_a_mirror() {
     let fixture = Fixture::new(Product::Podman, Value::Null).await;
     let refused = fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await;
-    assert!(matches!(&refused, Resolved::Failed { reason, is_absent: true } if reason.contains("401")), "{refused:?}");
-    let login = |registry: &str| Login {
-        registry: registry.to_owned(),
-        username: "ann".to_owned(),
-        password: "secret".to_owned(),
-    };
+    assert!(
+        matches!(&refused, Resolved::Failed { reason, is_absent: true, .. } if reason.contains("401")),
+        "{refused:?}"
+    );
     fixture.drivers.set_logins(vec![login(&fixture.registry), login("docker.io")]);
     assert_eq!(fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await, Resolved::Digest(digest('a')));
     assert!(matches!(fixture.resolve("private:1", LocalImage::Ignored).await, Resolved::Failed { .. }));
+}
+
+#[tokio::test]
+async fn rejected_login_is_a_fault_and_is_withheld_until_it_is_replaced() {
+    let fixture = Fixture::new(Product::Docker, Value::Null).await;
+    let wrong = Login { password: "expired".to_owned(), ..login(&fixture.registry) };
+    fixture.drivers.set_logins(vec![wrong.clone()]);
+    let answer = fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await;
+    assert!(matches!(answer, Resolved::Failed { is_login_rejected: true, .. }), "{answer:?}");
+    assert_eq!(fixture.drivers.faults().list_lasting()[0].detail, "wrong password");
+
+    // A failed pull does not try the password again.
+    let logins = &fixture.drivers.shared.engine.logins;
+    let image = format!("{}/private", fixture.registry);
+    logins.doubt(&image);
+    assert!(logins.is_rejected(&image).await);
+    assert_eq!(count(&fixture.engine_log, "POST", "/auth"), 1);
+
+    fixture.drivers.set_logins(vec![wrong]);
+    assert_eq!(logins.find(&image), None);
+    logins.retry(&image).await;
+    assert_eq!(count(&fixture.engine_log, "POST", "/auth"), 2, "a deploy tries it");
+    assert_eq!(fixture.resolve("REGISTRY/public:1", LocalImage::Ignored).await, Resolved::Digest(digest('a')));
+
+    fixture.drivers.set_logins(vec![login(&fixture.registry)]);
+    assert_eq!(fixture.drivers.faults().list_lasting(), []);
+    assert_eq!(fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await, Resolved::Digest(digest('a')));
+}
+
+#[tokio::test]
+async fn rejection_of_the_previous_agent_lasts_as_long_as_its_login() {
+    let fault =
+        AgentFault { kind: FaultKind::LOGIN_REJECTED, subject: "a.io".into(), detail: "b".into(), since: Wall(5) };
+    let newer = Login { since: Wall(6), ..login("a.io") };
+    for (logins, lasts) in [(vec![login("a.io")], true), (vec![newer], false), (Vec::new(), false)] {
+        let drivers = Fixture::new(Product::Docker, Value::Null).await.drivers;
+        drivers.faults().resume(vec![fault.clone()]);
+        drivers.set_logins(logins);
+        assert_eq!(drivers.faults().list_lasting().contains(&fault), lasts);
+    }
 }
 
 #[test]
@@ -178,7 +223,7 @@ fn login_does_not_follow_a_redirect_to_another_host() {
     serve(move || Ok(listener.accept()?.0), move |_| (307, location.clone(), Value::Null));
     let info = json!({"RegistryConfig": {"InsecureRegistryCIDRs": ["127.0.0.0/8"]}});
     let image = format!("{registry}/private:1");
-    let login = Login { registry, username: "ann".to_owned(), password: "secret".to_owned() };
+    let login = login(&registry);
     let found = head::look_up(&routes::RegistrySettings::read(&info), &image, Some(&login), CALL_TIMEOUT);
     assert_eq!(count(&other_log, "GET", "/token"), 0);
     assert!(found.unwrap_err().to_string().contains("redirects to another host"));
@@ -190,7 +235,7 @@ async fn refusal_has_the_registry_s_reason_in_one_line() {
     let reason = "toomanyrequests: [31myour limit is reached".to_owned();
     assert_eq!(
         fixture.resolve("REGISTRY/limited:1", LocalImage::Ignored).await,
-        Resolved::Failed { reason, is_absent: false }
+        Resolved::Failed { reason, is_absent: false, is_login_rejected: false }
     );
 }
 
@@ -255,6 +300,31 @@ async fn podman_is_recognised_without_its_slow_version_call() {
 }
 
 #[tokio::test]
+async fn engine_that_is_upgraded_between_two_pings_gets_its_new_version_of_the_api() {
+    let dir = tempfile::tempdir().unwrap();
+    let version = Arc::new(Mutex::new("1.41"));
+    let offered = Arc::clone(&version);
+    let answer = move |request: &str| {
+        let version = *offered.lock().unwrap();
+        let is_refused = request.starts_with("GET /v1.") && !request.contains(version);
+        (if is_refused { 400 } else { 200 }, format!("api-version: {version}\r\n"), json!({"DockerRootDir": version}))
+    };
+    let socket = dir.path().join("engine.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    serve(move || Ok(listener.accept()?.0), answer);
+    let dirs = AllocDirs::new(dir.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
+    let host = format!("unix://{}", socket.display());
+    let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
+    let engine = Engine::new(ClusterId([1; 16]), NodeId([2; 16]), host, Vec::new(), resolvers, dirs, PublishOn::Auto);
+
+    for next in ["1.41", "1.44", "1.43"] {
+        *version.lock().unwrap() = next;
+        assert!(engine.ping(CALL_TIMEOUT).await);
+        assert_eq!(engine.describe().await.unwrap().root_dir.as_deref(), Some(next));
+    }
+}
+
+#[tokio::test]
 async fn only_the_bridge_of_root_s_podman_is_expected_later() {
     let is_expected =
         async |product| Fixture::new(product, Value::Null).await.drivers.shared.resolvers.is_bridge_expected();
@@ -285,8 +355,136 @@ async fn future_that_creates_a_container_is_small() {
 }
 
 #[tokio::test]
+async fn volume_that_is_deleted_while_it_gets_its_holder_does_not_come_back_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("_data");
+    std::fs::create_dir(&folder).unwrap();
+    let is_made_anew = AtomicBool::new(false);
+    let answer = move |request: &str| {
+        let (status, body) = match request {
+            _ if request.contains("/_ping") || request.starts_with("DELETE") => (200, Value::Null),
+            _ if request.contains("/containers/json") => (200, json!([])),
+            _ if request.contains("/containers/create") => {
+                is_made_anew.store(true, Ordering::Relaxed);
+                (201, json!({"Id": "0f", "Warnings": []}))
+            }
+            _ if request.contains("/volumes/shop_data") => {
+                let labels = if is_made_anew.load(Ordering::Relaxed) {
+                    json!({"dunlin.made-by-holder": "true"})
+                } else {
+                    json!({})
+                };
+                let volume = json!({
+                    "Name": "shop_data", "Driver": "local", "Scope": "local", "Options": {},
+                    "Mountpoint": folder, "Labels": labels,
+                });
+                (200, volume)
+            }
+            _ => (404, json!({"message": "not found"})),
+        };
+        (status, "api-version: 1.44\r\n".to_owned(), body)
+    };
+    let socket = dir.path().join("engine.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let log = serve(move || Ok(listener.accept()?.0), answer);
+    let (drivers, _events) = start(dir.path(), format!("unix://{}", socket.display())).await;
+    let engine = &drivers.shared.engine;
+    assert!(engine.ping(CALL_TIMEOUT).await);
+
+    engine.implicit.protect([dunlin_gossip::model::VolumeName("shop_data".to_owned())].into());
+    engine.clean_up_volumes().await;
+    assert!(count(&log, "DELETE", "/volumes/shop_data") > 0, "{log:?}");
+}
+
+#[tokio::test]
+async fn new_unnamed_volume_is_removed_if_the_creation_of_its_container_is_interrupted() {
+    let fixture =
+        Fixture::new(Product::Docker, json!({"Id": digest('c'), "Config": {"Volumes": {"/cache": {}}}})).await;
+    let engine = &fixture.drivers.shared.engine;
+    let log = &fixture.engine_log;
+    // The mock creates the container, but then cannot describe its volume.
+    assert!(engine.create_container(&container_spec(AllocId(1))).await.is_err());
+    assert_eq!(count(log, "POST", "/containers/create"), 1, "{log:?}");
+
+    // The cleanup in the background may hold the lock.
+    while !engine.clean_up_volumes().await {}
+    assert!(count(log, "DELETE", "_cache_") > 0, "{log:?}");
+}
+
+#[tokio::test]
 async fn future_that_pulls_an_image_is_small() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;
     let bytes = size_of_val(&fixture.drivers.shared.engine.pull("app:1", true));
     assert!(bytes < 8 << 10, "{bytes} bytes");
+}
+
+/// Starts drivers in `dir` with an engine that has no containers, and gives other requests to `answer`.
+async fn start_with_images(dir: &TempDir, answer: impl Fn(&str) -> (u16, Value) + Send + 'static) -> (Drivers, Log) {
+    let answer = move |request: &str| {
+        let (status, body) = match request {
+            _ if request.contains("/_ping") => (200, Value::Null),
+            _ if request.contains("/containers/json") => (200, json!([])),
+            _ if request.contains("/images/") => answer(request),
+            _ => (404, json!({"message": "not found"})),
+        };
+        (status, "api-version: 1.44\r\n".to_owned(), body)
+    };
+    let socket = dir.path().join("engine.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let log = serve(move || Ok(listener.accept()?.0), answer);
+    let (drivers, _events) = start(dir.path(), format!("unix://{}", socket.display())).await;
+    assert!(drivers.shared.engine.ping(CALL_TIMEOUT).await);
+    (drivers, log)
+}
+
+#[tokio::test]
+async fn pull_that_finds_a_lost_blob_prunes_no_image_and_succeeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let is_pruned = AtomicBool::new(false);
+    let answer = move |request: &str| {
+        is_pruned.fetch_or(request.contains("/images/prune"), Ordering::Relaxed);
+        if is_pruned.load(Ordering::Relaxed) {
+            return (200, json!({}));
+        }
+        (404, json!({"message": "blob sha256:0 expected at /blobs/sha256/0: blob not found: not found"}))
+    };
+    let (drivers, log) = start_with_images(&dir, answer).await;
+    drivers.shared.engine.pull("web:1", true).await.unwrap();
+    assert_eq!(count(&log, "POST", "/images/prune"), 1);
+    assert_eq!(count(&log, "POST", release::NO_IMAGE_LABEL), 1);
+}
+
+#[tokio::test]
+async fn unfinished_pull_is_recorded_only_if_its_name_has_a_digest() {
+    const PINNED: &str = "db@sha256:1111111111111111111111111111111111111111111111111111111111111111";
+    let dir = tempfile::tempdir().unwrap();
+    let describe = |name: &str| {
+        json!({
+            "Id": name, "RepoTags": [name], "RepoDigests": [], "ParentId": "", "Labels": {},
+            "Created": 0, "Size": 0, "SharedSize": 0, "Containers": 0,
+        })
+    };
+    let is_listing = Arc::new(AtomicBool::new(false));
+    let lists = Arc::clone(&is_listing);
+    let answer = move |request: &str| match request {
+        _ if request.contains("/images/json") && lists.load(Ordering::Relaxed) => {
+            (200, json!([describe("web:0"), describe("web:1"), describe(PINNED)]))
+        }
+        _ if request.contains("/images/json") => (500, json!({"message": "shutting down"})),
+        _ if request.contains("fromImage=web%3A0") => (500, json!({"message": "denied"})),
+        _ => (200, json!({"Id": "web:1"})),
+    };
+    let (drivers, _log) = start_with_images(&dir, answer).await;
+    let engine = &drivers.shared.engine;
+    engine.pull("web:0", true).await.unwrap_err();
+    engine.pull("web:1", true).await.unwrap();
+    assert_eq!(pulled::PulledImages::load(&engine.dirs).list_unfinished().await, ["web:1"]);
+
+    is_listing.store(true, Ordering::Relaxed);
+    engine.pulled.begin(PINNED).await;
+    // Without the worths, the release ends before it deletes an image.
+    assert_eq!(drivers.release_images(async { None }, 0).await, None);
+    let recorded: Vec<String> = engine.pulled.list().await.into_iter().map(|image| image.id).collect();
+    assert_eq!(recorded, [PINNED]);
+    assert!(engine.pulled.list_unfinished().await.is_empty());
 }

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 
 use bollard::Docker;
 use bollard::errors::Error;
@@ -18,14 +17,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::digests::abbreviate;
+use super::progress::{Meters, PATIENCE, Source};
 use super::queue::Queue;
+use super::release::{NO_IMAGE_LABEL, is_blob_lost, is_disk_full, receive_image};
 use super::{Engine, stored, with_default_tag};
 use crate::container::calls::{call, describe_error, status};
 use crate::{Drivers, ImageSource};
 
-/// How long a start waits for a missing image. It is less than the core's timeout for a start (5 minutes), so that the
-/// driver's more specific reason is reported.
-const PULL_TIMEOUT: Duration = Duration::from_secs(240);
 /// The maximum number of running and queued pulls.
 const MAX_PENDING: usize = 100;
 
@@ -51,6 +49,7 @@ type Pending = BTreeMap<(Job, String), watch::Receiver<PullResult>>;
 #[derive(Debug)]
 pub(super) struct Pulls {
     pub(super) queue: Arc<Queue>,
+    pub(super) meters: Meters,
     pending: Mutex<Pending>,
     /// The source of the images that no registry has.
     pub(super) store: OnceLock<Arc<dyn ImageSource>>,
@@ -58,7 +57,12 @@ pub(super) struct Pulls {
 
 impl Pulls {
     pub(super) fn new() -> Self {
-        Self { queue: Arc::new(Queue::new()), pending: Mutex::default(), store: OnceLock::new() }
+        Self {
+            queue: Arc::new(Queue::new()),
+            meters: Meters::default(),
+            pending: Mutex::default(),
+            store: OnceLock::new(),
+        }
     }
 
     /// The jobs that have not ended.
@@ -131,6 +135,10 @@ impl Drivers {
     }
 }
 
+fn describe_stall() -> String {
+    format!("is still on its way to this node, and has made no progress for {PATIENCE:?}")
+}
+
 impl Engine {
     /// Pulls an image and waits for it. The pull continues if this future is dropped.
     pub(crate) async fn pull(&self, image: &str, may_pull: bool) -> Result<(), StartFailure> {
@@ -143,13 +151,19 @@ impl Engine {
         }
         let docker = self.client()?;
         let from_cache = self.install_cached(docker.clone(), image).boxed();
-        let why = match timeout(PULL_TIMEOUT, self.pull_and_tag(docker, image, from_cache)).await {
-            Ok(Ok(())) => return Ok(()),
+        let why = match self.await_pull(image, Box::pin(self.pull_and_tag(docker, image, from_cache))).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(why)) if is_disk_full(&why) => format!(
+                "does not fit on this node's disk (look for unused images of your own with docker image ls): {why}"
+            ),
+            Some(Err(why)) if is_blob_lost(&why) => format!(
+                "is damaged in this node's engine (run docker image prune --filter label={NO_IMAGE_LABEL} there): {why}"
+            ),
             // The advice comes first, because registry errors are long and get truncated.
-            Ok(Err(why)) => format!(
+            Some(Err(why)) => format!(
                 "is not on this node and could not be pulled (check its name, or log in with dunlin registry login): {why}"
             ),
-            Err(_) => "is still on its way to this node, which tries again later".to_owned(),
+            None => describe_stall(),
         };
         Err(StartFailure::Other(format!("image {} {why}", abbreviate(image))))
     }
@@ -165,6 +179,10 @@ impl Engine {
         let name = with_default_tag(image);
         let queue = Arc::clone(&self.pulls.queue);
         let source = name.clone();
+        let meter = self.pulls.meters.open(&name);
+        let store = self.image_store().ok();
+        let pulled = Arc::clone(&self.pulled);
+        let retention_name = self.retention_name(image);
         let fetch = async move {
             // A pull for a peer may have fetched the image since the caller checked.
             let is_here = cache::split(&source).is_some() && stored::has_image(&client, &source).await == Some(true);
@@ -172,9 +190,19 @@ impl Engine {
                 return Ok(());
             }
             let options = CreateImageOptionsBuilder::default().from_image(&source).build();
-            queue.pull(|| client.create_image(Some(options.clone()), None, credentials.clone())).await
+            let pull = || async {
+                let _receiving = pulled.layers.read().await;
+                pulled.begin(&source).await;
+                queue.pull(&meter, || client.create_image(Some(options.clone()), None, credentials.clone())).await
+            };
+            if let Err(why) = receive_image(store, &client, &pulled, &source, pull).await {
+                pulled.abandon(&source).await;
+                return Err(why);
+            }
+            pulled.record(&client, &source, retention_name.as_deref()).await;
+            Ok(())
         };
-        self.pulls.wait_for(Job::Pull, &name, fetch.boxed()).await?;
+        self.pulls.wait_for(Job::Pull, &name, fetch.boxed()).await.inspect_err(|_| self.logins.doubt(image))?;
         if self.find_name(&docker, image).await == image {
             self.retain_image(image).await;
             self.move_plain_tag(image).await;
@@ -187,7 +215,8 @@ impl Engine {
     /// Fetches an image from the nodes' stores and waits for it. The fetch continues if this future is dropped.
     async fn install(&self, image: StoredImage, local_name: String) -> Result<(), StartFailure> {
         let store = self.image_store().map_err(|problem| StartFailure::Other(problem.to_string()))?;
-        self.await_stored(&image, stored::install(store, self.client()?, image.clone(), local_name).boxed()).await
+        let install = stored::install(store, self.client()?, Arc::clone(&self.pulled), image.clone(), local_name);
+        self.await_stored(&image, install.boxed()).await
     }
 
     /// Fetches a container's shipped files from the nodes' stores. The fetch continues if this future is dropped.
@@ -210,11 +239,20 @@ impl Engine {
 
     async fn await_stored(&self, image: &StoredImage, fetch: Work) -> Result<(), StartFailure> {
         let queue = Arc::clone(&self.pulls.queue);
-        let fetch = async move { queue.run(fetch).await }.boxed();
-        let why = match timeout(PULL_TIMEOUT, self.pulls.wait_for(Job::Pull, &image.to_string(), fetch)).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(why)) => format!("did not reach this node: {why}"),
-            Err(_) => "is still on its way to this node, which tries again later".to_owned(),
+        let name = image.to_string();
+        let meter = self.pulls.meters.open(&name);
+        let fetch = async move {
+            meter.set_source(Source::Queue);
+            let fetch = async {
+                meter.set_source(Source::Store);
+                fetch.await
+            };
+            queue.run(fetch).await
+        };
+        let why = match self.await_pull(&name, self.pulls.wait_for(Job::Pull, &name, fetch.boxed())).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(why)) => format!("did not reach this node: {why}"),
+            None => describe_stall(),
         };
         Err(StartFailure::Other(format!("image {} {why}", image.name)))
     }
@@ -248,6 +286,8 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio::sync::oneshot;
 
     use super::*;
@@ -287,7 +327,7 @@ mod tests {
         let removed = start("removed:1");
         let mut needed = start("needed:latest");
         pulls.cancel_unneeded(async { Some(["needed".to_owned()].into()) }).await;
-        assert!(timeout(PULL_TIMEOUT, removed).await.is_ok(), "the pull of the removed service has ended");
+        assert!(timeout(PATIENCE, removed).await.is_ok(), "the pull of the removed service has ended");
         assert_eq!(needed.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
 

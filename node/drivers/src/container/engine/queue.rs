@@ -15,6 +15,7 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
+use super::progress::{Meter, Source};
 use crate::container::calls::text;
 
 /// A pull fails after this long without progress. A guess: unpacking a large layer may be silent for minutes.
@@ -57,15 +58,17 @@ impl Queue {
     }
 
     /// Runs a pull from a registry to its end. `begin` starts it, and starts it again after it has given way.
-    pub(super) async fn pull<S>(&self, begin: impl Fn() -> S) -> Result<(), String>
+    pub(super) async fn pull<S>(&self, meter: &Meter, begin: impl Fn() -> S) -> Result<(), String>
     where
         S: Stream<Item = Result<CreateImageInfo, Error>>,
     {
         let mut healthy = Some(Arc::clone(&self.healthy));
         loop {
+            meter.set_source(Source::Queue);
             let _turn = self.turns.acquire().await;
             let mut reports = pin!(begin());
             let mut progress = Progress::default();
+            meter.set_source(progress.source());
             let mut advanced_at = Instant::now();
             loop {
                 match timeout(self.give_way_after / 30, reports.next()).await {
@@ -73,6 +76,7 @@ impl Queue {
                         if progress.record(report) {
                             advanced_at = Instant::now();
                             self.record_activity();
+                            meter.set_source(progress.source());
                         }
                     }
                     Ok(Some(Err(error))) => return Err(text(&error)),
@@ -103,29 +107,60 @@ impl Queue {
     }
 }
 
-/// The state of each layer of a pull, with its byte count at its last progress.
+/// The state of a layer at its last progress.
 #[derive(Default)]
-struct Progress(BTreeMap<String, (String, i64)>);
+struct Layer {
+    status: String,
+    /// The bytes that the engine has downloaded or extracted, whichever it is doing.
+    bytes: i64,
+    /// The size of its download. The engine tells it only once that has begun.
+    size: u64,
+}
+
+impl Layer {
+    fn is_downloading(&self) -> bool {
+        DOWNLOADING.contains(&self.status.as_str())
+    }
+}
+
+/// The layers of a pull, by their id.
+#[derive(Default)]
+struct Progress(BTreeMap<String, Layer>);
 
 impl Progress {
     /// Records a report, and returns true if it shows progress. The containerd image store repeats its reports.
     fn record(&mut self, report: CreateImageInfo) -> bool {
         let status = report.status.unwrap_or_default();
         // Docker sends "Pulling from" with the tag as its id.
-        let Some(layer) = report.id.filter(|_| !status.starts_with("Pulling from")) else { return true };
-        let bytes = report.progress_detail.and_then(|detail| detail.current).unwrap_or(0);
-        let has_advanced = self.0.get(&layer).is_none_or(|(last_status, last_bytes)| {
-            *last_status != status || status == EXTRACTING || bytes.saturating_sub(*last_bytes) >= PROGRESS_BYTES
-        });
-        if has_advanced {
-            self.0.insert(layer, (status, bytes));
+        let Some(id) = report.id.filter(|_| !status.starts_with("Pulling from")) else { return true };
+        let detail = report.progress_detail.unwrap_or_default();
+        let bytes = detail.current.unwrap_or(0);
+        let layer = self.0.entry(id).or_default();
+        if layer.status == status && status != EXTRACTING && bytes.saturating_sub(layer.bytes) < PROGRESS_BYTES {
+            return false;
         }
-        has_advanced
+        layer.status = status;
+        layer.bytes = bytes;
+        if layer.is_downloading() {
+            layer.size = layer.size.max(detail.total.unwrap_or(0).unsigned_abs());
+        }
+        true
     }
 
     /// False while the engine unpacks layers, which is silent in Podman and would be lost in a restart.
     fn is_waiting_for_registry(&self) -> bool {
-        self.0.is_empty() || self.0.values().any(|(status, _)| DOWNLOADING.contains(&status.as_str()))
+        self.0.is_empty() || self.0.values().any(Layer::is_downloading)
+    }
+
+    fn source(&self) -> Source {
+        if !self.is_waiting_for_registry() {
+            return Source::Engine;
+        }
+        let arrived = |layer: &Layer| if layer.is_downloading() { layer.bytes.unsigned_abs() } else { layer.size };
+        Source::Registry {
+            done_bytes: self.0.values().map(arrived).fold(0, u64::saturating_add),
+            total_bytes: self.0.values().map(|layer| layer.size).fold(0, u64::saturating_add),
+        }
     }
 }
 
@@ -150,18 +185,32 @@ mod tests {
     #[tokio::test]
     async fn stalled_pulls_give_way_to_a_later_one() {
         let queue = Queue { give_way_after: Duration::from_millis(30), ..Queue::new() };
+        let meter = Meter::default();
         let begun = AtomicUsize::new(0);
         let stall = || {
             begun.fetch_add(1, Ordering::Relaxed);
             stream::iter([Ok(report("Downloading", 1))]).chain(stream::pending())
         };
-        let stalled = future::join_all((0..MAX_CONCURRENT).map(|_| queue.pull(stall)));
+        let stalled = future::join_all((0..MAX_CONCURRENT).map(|_| queue.pull(&meter, stall)));
         tokio::select! {
             biased;
             ended = stalled => panic!("the stalled pulls have ended: {ended:?}"),
-            pulled = timeout(STALL_TIMEOUT / 10, queue.pull(stream::empty)) => assert_eq!(pulled, Ok(Ok(()))),
+            pulled = timeout(STALL_TIMEOUT / 10, queue.pull(&meter, stream::empty)) => assert_eq!(pulled, Ok(Ok(()))),
         }
         assert!(begun.load(Ordering::Relaxed) >= MAX_CONCURRENT, "the stalled pulls came first");
+    }
+
+    #[test]
+    fn bytes_of_all_layers_add_up() {
+        let mut progress = Progress::default();
+        let mut record = |id: &str, status, current, total| {
+            let progress_detail = Some(ProgressDetail { current: Some(current), total: Some(total) });
+            progress.record(CreateImageInfo { id: Some(id.to_owned()), progress_detail, ..report(status, 0) });
+        };
+        record("a", "Downloading", 1, 10);
+        record("b", "Downloading", 2, 20);
+        record("a", "Extracting", 3, 99);
+        assert_eq!(progress.source(), Source::Registry { done_bytes: 12, total_bytes: 30 });
     }
 
     #[test]

@@ -15,12 +15,14 @@ use bollard::query_parameters::{
 };
 use dunlin_core::contract::{ImageRejection, Rejection};
 use dunlin_core::images::Reference;
-use dunlin_core::images::stored::StoredImage;
+use dunlin_core::images::stored::{HOST, StoredImage};
 use dunlin_images::{Digest, Entry, Password};
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
+use super::pulled::PulledImages;
 use super::queue::STALL_TIMEOUT;
+use super::release::{is_blob_lost, is_disk_full, receive_image};
 use super::{Engine, with_default_tag};
 use crate::container::calls::{call, status, text};
 use crate::{Drivers, ImageSource};
@@ -73,13 +75,15 @@ impl Engine {
 pub(super) async fn install(
     store: Arc<dyn ImageSource>,
     docker: Docker,
+    pulled: Arc<PulledImages>,
     image: StoredImage,
     local_name: String,
 ) -> Result<(), String> {
     let _in_transfer = store.mark_in_transfer(&image.digest);
     let entry = store.fetch_stored(&image.name, &image.digest).await.map_err(|rejection| rejection.to_string())?;
     check_architecture(&image.name, &entry)?;
-    give_to_engine(&store, &docker, &entry, local_name).await
+    let give = || give_to_engine(&store, &docker, &pulled, &entry, local_name.clone());
+    receive_image(Some(Arc::clone(&store)), &docker, &pulled, &image.to_string(), give).await
 }
 
 /// Fails if an image of the store is for another CPU architecture than this host's.
@@ -96,11 +100,20 @@ pub(super) fn check_architecture(name: &str, image: &Entry) -> Result<(), String
 pub(super) async fn give_to_engine(
     store: &Arc<dyn ImageSource>,
     docker: &Docker,
+    pulled: &PulledImages,
     image: &Entry,
     local_name: String,
 ) -> Result<(), String> {
     let digest = image.digest.clone();
+    let _receiving = pulled.layers.read().await;
+    // A build needs no record, because its name shows that it is dunlin's.
+    if !local_name.starts_with(HOST) {
+        pulled.begin(&local_name).await;
+    }
     let Err(why) = pull(store, docker, &digest, &local_name).await else { return Ok(()) };
+    if is_disk_full(&why) || is_blob_lost(&why) {
+        return Err(why);
+    }
     if store.drop_if_damaged(&digest).await {
         store.fetch_stored(&image.name, digest.as_str()).await.map_err(|rejection| rejection.to_string())?;
     }

@@ -9,11 +9,11 @@ use std::sync::{Mutex, PoisonError};
 
 use bollard::Docker;
 use bollard::errors::Error;
-use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions};
+use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions, Volume};
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions,
 };
-use dunlin_gossip::model::VolumeName;
+use dunlin_gossip::model::{FaultKind, VolumeName};
 use futures_util::TryStreamExt as _;
 
 use crate::container::calls::{call, describe_error, status};
@@ -26,6 +26,18 @@ const TAG: &str = "empty";
 const EMPTY_ARCHIVE: &[u8] = &[0; 1_024];
 /// The label that has the name of a holder's volume.
 const HOLDS: &str = "dunlin.holds";
+/// The label that a volume gets if the engine creates it for a holder. Somebody has then just deleted the real one.
+const MADE_BY_HOLDER: &str = "dunlin.made-by-holder";
+
+/// True for the empty volume that the creation of a holder has put in the place of a deleted one.
+pub(crate) async fn is_made_by_holder(volume: &Volume) -> bool {
+    if !volume.labels.contains_key(MADE_BY_HOLDER) {
+        return false;
+    }
+    // If the agent has ended before it could remove the volume, a restore may have filled it since.
+    let Ok(mut entries) = tokio::fs::read_dir(&volume.mountpoint).await else { return false };
+    matches!(entries.next_entry().await, Ok(None))
+}
 
 /// The volumes that should have a holder.
 #[derive(Debug, Default)]
@@ -74,10 +86,13 @@ impl Engine {
                 tracing::warn!(%volume, %error, "cannot remove the container that protects a volume");
             }
         }
+        self.faults.retain(FaultKind::VOLUME_UNPROTECTED, |name| wanted.difference(&held).any(|it| it.0 == name));
         for volume in wanted.difference(&held) {
-            if let Err(error) = self.create_holder(docker, &volume.0).await {
+            let error = self.create_holder(docker, &volume.0).await.err();
+            if let Some(error) = &error {
                 tracing::warn!(%volume, %error, "cannot protect a volume from `docker volume prune`");
             }
+            self.faults.record(FaultKind::VOLUME_UNPROTECTED, &volume.0, error);
         }
         true
     }
@@ -89,12 +104,27 @@ impl Engine {
             Ok(_) | Err(Error::JsonDataError { .. }) => {}
             Err(error) => return Err(error),
         }
+        self.create_holder_container(docker, volume).await?;
+
+        // The engine creates a volume that was deleted since the check, and a start would take that for the data.
+        if let Ok(found) = call(docker.inspect_volume(volume)).await
+            && is_made_by_holder(&found).await
+        {
+            tracing::warn!(volume, "somebody has just deleted a volume; removing the empty one that replaced it");
+            remove_holder(docker, &self.holder_name(volume)).await?;
+            call(docker.remove_volume(volume, None::<RemoveVolumeOptions>)).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_holder_container(&self, docker: &Docker, volume: &str) -> Result<(), Error> {
+        let labels = Some([(MADE_BY_HOLDER.to_owned(), "true".to_owned())].into());
         let mount = Mount {
             typ: Some(MountType::VOLUME),
             source: Some(volume.to_owned()),
             target: Some("/volume".to_owned()),
             read_only: Some(true),
-            volume_options: Some(MountVolumeOptions { no_copy: Some(true), ..MountVolumeOptions::default() }),
+            volume_options: Some(MountVolumeOptions { no_copy: Some(true), labels, ..MountVolumeOptions::default() }),
             ..Mount::default()
         };
         let mut labels = self.own_labels();

@@ -22,6 +22,7 @@ pub(crate) use copies::provide_copy;
 use dunlin_core::contract::{DriverEvent, WrittenData};
 use dunlin_gossip::model::{AllocId, VolumeName};
 use holders::Holders;
+pub(crate) use holders::is_made_by_holder;
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, sleep};
 pub(crate) use watchlist::Watchlist;

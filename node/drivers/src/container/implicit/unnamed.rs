@@ -70,12 +70,34 @@ impl Engine {
                     Ok(_) | Err(Error::JsonDataError { .. }) => false,
                     Err(error) => return Err(failed(describe_error(&error))),
                 };
+                if is_new {
+                    self.expect_volume(volume.clone(), spec.alloc).await?;
+                }
                 unwatched.push(UnwatchedVolume { volume: volume.clone(), origin, is_new });
                 volume
             };
             set_source(body, target, volume, self.own_labels());
         }
         Ok(UnnamedMounts { unwatched, covered })
+    }
+
+    /// Records a volume before the engine creates it, so that a crash cannot leave it behind. The cleanup may then
+    /// remove it. That is safe because [`Self::watch_volumes`] replaces the entry before any container starts.
+    async fn expect_volume(&self, volume: VolumeName, alloc: AllocId) -> Result<(), CreateError> {
+        let saved = self.implicit.on_watchlist(move |list| {
+            if !list.select(|entry| entry.volume == volume)?.is_empty() {
+                return Ok(());
+            }
+            list.save(Entry {
+                volume,
+                origin: None,
+                alloc: Some(alloc),
+                path: None,
+                unwritten: vec![EMPTY],
+                since: None,
+            })
+        });
+        saved.await.map_err(cannot_watch)
     }
 
     /// The paths that a container gets through `volumes_from`.

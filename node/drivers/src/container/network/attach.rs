@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use bollard::errors::Error;
 use bollard::models::{EndpointSettings, NetworkConnectRequest, NetworkDisconnectRequest};
-use dunlin_gossip::model::AllocId;
+use dunlin_gossip::model::{AllocId, FaultKind};
 use dunlin_network::{NetworkMap, gateway, subnet_of};
 
 use super::NameTag;
@@ -96,11 +96,11 @@ impl Engine {
 
     /// Adds the routes that a container has lost by `docker restart`, or never got because the agent was killed.
     pub(crate) async fn restore_routes(&self, id: &str) {
-        if self.link().is_ok()
-            && let Err(why) = self.add_routes(id).await
-        {
+        let error = if self.link().is_ok() { self.add_routes(id).await.err() } else { None };
+        if let Some(why) = &error {
             tracing::warn!(container = id, "it may not reach the service network: {why}");
         }
+        self.faults.record(FaultKind::CONTAINER_CUT_OFF, id, error);
     }
 
     /// Routes both pools through a container's interface in the service network, if it has other interfaces too.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_core::contract::{Exit, StartFailure};
+use dunlin_core::images::release::{Worth, Worths};
 use dunlin_core::images::{LocalImage, Lookup, Resolved};
 use dunlin_gossip::id::ClusterId;
 use dunlin_gossip::model::{ContainerOption, Workload};
@@ -27,7 +28,7 @@ async fn imported_image_and_closed_registry_have_no_digest() {
     assert_eq!(resolve(&host, &image.name, LocalImage::IfBuilt).await, Resolved::Built);
     let closed = resolve(&host, "127.0.0.1:9/dunlin-test/none:1", LocalImage::Ignored).await;
     assert!(
-        matches!(&closed, Resolved::Failed { reason, is_absent: false } if reason.contains("refused")),
+        matches!(&closed, Resolved::Failed { reason, is_absent: false, .. } if reason.contains("refused")),
         "{closed:?}"
     );
 }
@@ -54,11 +55,12 @@ async fn image_pulled_by_digest_has_a_tag_until_no_revision_names_it() {
     let local = resolve(&host, &format!("{repository}:1"), LocalImage::Preferred).await;
     assert_eq!(local, Resolved::Digest(digest));
 
-    host.drivers.release_images(async { Some([pinned].into()) }).await;
+    host.drivers.release_images(async { Some([(pinned, Worth::Needed)].into()) }, 0).await;
     assert_eq!(tags(&repository), ["1", &keeping]);
-    host.drivers.release_images(async { Some(BTreeSet::new()) }).await;
-    assert_eq!(tags(&repository), ["1"]);
-    docker(&["rmi", &format!("{repository}:1")]).unwrap();
+    docker(&["tag", &format!("{repository}:1"), &format!("{repository}:mine")]).unwrap();
+    host.drivers.release_images(async { Some(Worths::new()) }, 0).await;
+    assert_eq!(tags(&repository), ["1", "mine"]);
+    docker(&["rmi", &format!("{repository}:1"), &format!("{repository}:mine")]).unwrap();
 }
 
 #[tokio::test]

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use dunlin_core::contract::{Adopted, DriverEvent, Exit, ProbeOutcome, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
-use dunlin_test_host::wait::until_true;
+use dunlin_test_host::wait::{until_async, until_true};
 
 use super::host::{Host, TIMEOUT, image};
 use super::proxy::EngineProxy;
+use crate::Meter;
 
 #[tokio::test]
 async fn driver_follows_engine_start_hang_and_stop() {
@@ -107,8 +108,9 @@ async fn container_stays_when_the_engine_is_silent_throughout_the_agent_s_start(
 }
 
 #[tokio::test]
-async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
-    let Some(image) = image("unclaimed_container_gets_its_stop_signal_before_it_is_removed", &[]) else { return };
+async fn unclaimed_container_gets_its_stop_signal_and_is_removed_with_its_files() {
+    let test = "unclaimed_container_gets_its_stop_signal_and_is_removed_with_its_files";
+    let Some(image) = image(test, &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
     let mut proxy = EngineProxy::new(dir.path());
     proxy.open();
@@ -132,6 +134,30 @@ async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
     assert!(matches!(host.event().await, DriverEvent::Drivers(_)));
     host.no_containers().await;
     assert!(data.path().join("saved").exists());
+    let work = host.dir.path().join(format!("allocs/{}/work", host.alloc()));
+    until_true("its configs and secrets to be gone", TIMEOUT, async || !work.exists()).await;
+}
+
+#[tokio::test]
+async fn usage_of_a_container_is_measured_without_the_engine() {
+    let Some(image) = image("usage_of_a_container_is_measured_without_the_engine", &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
+    assert_eq!(host.adopted().await, []);
+    host.run(host.spec(1, &image.name, "while :; do sleep 0.01; done")).await;
+    wait_for_process_record(&host).await;
+    let host = host.restart(async || proxy.close()).await;
+
+    let mut meter = Meter::default();
+    until_async("its usage", TIMEOUT, async || {
+        match host.drivers.measure(&mut meter, &[host.alloc()].into(), TIMEOUT).await.as_slice() {
+            [(_, used)] if used.cpu_milli > 0 && used.memory_bytes > 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
 }
 
 async fn wait_for_process_record(host: &Host) -> PathBuf {

@@ -115,7 +115,7 @@ impl Host {
         loop {
             let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
             match event.expect("no event in time").expect("drivers ended") {
-                DriverEvent::Used { .. } => {}
+                DriverEvent::Used { .. } | DriverEvent::Pulling { .. } | DriverEvent::Inspected { .. } => {}
                 DriverEvent::Written(written) => self.note_written(*written),
                 DriverEvent::Drivers(_) if std::mem::take(&mut self.late) => {}
                 event => return event,

@@ -143,3 +143,21 @@ fn request_that_a_replica_drops_does_not_take_it_out_of_turn() {
         assert_has(&proxy.ask(POST), &["200 ok"]);
     }
 }
+
+#[test]
+fn replica_that_refuses_connections_is_found_although_no_request_fails() {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let closed = socket.local_addr().unwrap().as_socket().unwrap();
+    let fixture = Fixture::start(vec![entry(json!({}), &[echo(), closed])]);
+    let check = || fixture.supervisor.check_replicas().unwrap();
+    wait_until("only the closed port fails", || matches!(check()[..], [(address, Some(_))] if address == closed));
+    socket.listen(128).unwrap();
+    wait_until("no port fails", || check().is_empty());
+
+    socket.shutdown(std::net::Shutdown::Read).unwrap();
+    wait_until("a request has found the port closed", || {
+        assert!(fixture.ask(GET).starts_with("http/1.1 200"));
+        matches!(check()[..], [(address, Some(_))] if address == closed)
+    });
+}

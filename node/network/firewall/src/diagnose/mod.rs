@@ -1,10 +1,7 @@
 //! Finds what obstructs the service network on this host, for `dunlin doctor`. This module changes nothing.
 //!
-//! `iptables` and `nftables` parse the rules of other programs into chains. `walk` simulates packets passing through
-//! the chains.
+//! `walk` simulates packets passing through the chains of other programs.
 
-mod iptables;
-mod nftables;
 mod walk;
 
 use std::fmt;
@@ -13,15 +10,17 @@ use std::net::{IpAddr, Ipv4Addr};
 use dunlin_netlink::Socket;
 use dunlin_network::{HostPlan, gateway};
 
-use self::walk::{ForeignTable, Hook, Packet};
+use self::walk::Packet;
+use crate::bans::{BanCopy, Ipsets, Scope};
 use crate::firewall::open_socket;
+use crate::foreign::{ForeignTable, Hook, Listing, read_tables};
 use crate::kernel::nftables::Family;
 use crate::kernel::route::{self, Link};
 use crate::marks::CLUSTER_PORT;
 use crate::rules::{PERMITTED_MARK, is_local};
 use crate::sysctl::{self, Sysctl};
 use crate::table::Table;
-use crate::{Config, Error};
+use crate::{Config, Error, LocalFacts};
 
 /// TCP sends its first keepalive after two hours. An idle connection must be tracked for longer than that.
 const MIN_IDLE_SECONDS: u32 = 7_500;
@@ -50,6 +49,10 @@ pub enum Finding {
         /// The bridge's name.
         bridge: String,
     },
+    /// A ban has a condition that dunlin cannot copy, so it may not hold at routes and published ports.
+    BanSkipped(Culprit),
+    /// The program of another firewall fails to print the table with this name.
+    TableUnreadable(String),
     /// Another program's rule drops traffic of the service network.
     Blocked {
         /// The traffic that is dropped.
@@ -102,6 +105,8 @@ impl fmt::Display for Finding {
             Self::GuestsCutOff { bridge } => {
                 write!(f, "the guests on {bridge} are cut off, because net.bridge.bridge-nf-call-iptables is 1")
             }
+            Self::BanSkipped(ban) => write!(f, "{ban} may not hold at routes and published ports"),
+            Self::TableUnreadable(table) => write!(f, "cannot read the rules of {table}, so its bans may not hold"),
             Self::Blocked { traffic, by } => write!(f, "{by} drops {traffic}"),
         }
     }
@@ -164,6 +169,13 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
     }
     let tables = read_tables(Some(&config.table))?;
     findings.extend(find_cut_off_guests(config, &links, &tables));
+    let unreadable = tables.iter().filter(|table| table.listing == Listing::Failed);
+    findings.extend(unreadable.map(|table| Finding::TableUnreadable(table.name.clone())));
+    let scope = Scope::new(&plan.ingress, &LocalFacts::default());
+    if !scope.is_empty() {
+        let copy = BanCopy::build(config, &scope, &tables, &mut Ipsets::default(), &mut socket)?;
+        findings.extend(copy.skipped.into_iter().map(Finding::BanSkipped));
+    }
     let peers = plan.peers.iter().filter_map(|peer| Some(peer.endpoints.first()?.ip()));
     let from_peers = packets_from(peers, config.tunnel_port, &mut routes, &links);
     let lan = from_peers.first().map(|packet| packet.input.as_str()).filter(|_| !plan.ingress.ports.is_empty());
@@ -204,12 +216,6 @@ pub fn diagnose_port(
 fn list_links(routes: &mut Socket) -> Result<Vec<Link>, Error> {
     let links = (0..5).find_map(|_| route::links(routes).transpose()).transpose();
     Ok(links.map_err(Error::io("list the network devices"))?.unwrap_or_default())
-}
-
-fn read_tables(own_table: Option<&str>) -> Result<Vec<ForeignTable>, Error> {
-    let mut tables = iptables::read();
-    tables.extend(nftables::read(own_table, &tables)?);
-    Ok(tables)
 }
 
 /// Finds other programs' bridges whose frames a drop policy hits. A rule that drops them does so on purpose.

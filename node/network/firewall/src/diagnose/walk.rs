@@ -4,29 +4,15 @@
 //! dropping rule does not.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
 use super::Culprit;
+use crate::foreign::{Action, Chain, Condition, Field, ForeignTable, Hook, IpVersion, Rule};
 
 /// The maximum number of chains that one walk visits. Each uncertain jump doubles the number of paths through a table.
 const MAX_VISITS: u32 = 10_000;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Hook {
-    Prerouting,
-    Input,
-    Forward,
-}
-
-impl Hook {
-    pub(super) fn parse(name: &str) -> Option<Self> {
-        let hooks = [("prerouting", Self::Prerouting), ("input", Self::Input), ("forward", Self::Forward)];
-        hooks.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, hook)| hook)
-    }
-}
 
 /// The first packet of an IPv4 connection.
 #[derive(Debug)]
@@ -65,64 +51,6 @@ impl Packet {
     }
 }
 
-/// A property of a packet that rules can match on.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Field {
-    Input,
-    Output,
-    Source,
-    Destination,
-    Family,
-    Protocol,
-    Port,
-    /// The state and the status of the tracked connection.
-    State,
-    /// The packet mark, with values written `value/mask`.
-    Mark,
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum Condition {
-    /// The field has one of these values. Ranges are written `first-last`, and a device's name may end with `*`.
-    OneOf {
-        field: Field,
-        values: Vec<String>,
-        is_negated: bool,
-    },
-    Unknown,
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum Action {
-    Accept,
-    Drop,
-    Return,
-    Jump(String),
-    Goto(String),
-}
-
-/// A rule with a verdict. Rules that only count or log are left out.
-#[derive(Debug)]
-pub(super) struct Rule {
-    pub(super) text: String,
-    pub(super) conditions: Vec<Condition>,
-    pub(super) action: Action,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Chain {
-    pub(super) hook: Option<Hook>,
-    pub(super) drops_by_policy: bool,
-    pub(super) rules: Vec<Rule>,
-}
-
-/// A table of another program.
-#[derive(Debug)]
-pub(super) struct ForeignTable {
-    pub(super) name: String,
-    pub(super) chains: BTreeMap<String, Chain>,
-}
-
 /// The result of a walk through a chain. The variants are ordered from most to least permissive.
 enum Outcome<'a> {
     Accepted,
@@ -133,6 +61,9 @@ enum Outcome<'a> {
 impl ForeignTable {
     /// Finds the rule or policy of this table that is certain to drop the packet.
     pub(super) fn find_culprit(&self, packet: &Packet) -> Option<Culprit> {
+        if !self.versions.contains(&IpVersion::V4) {
+            return None;
+        }
         let visits = Cell::new(0);
         let is_passed = |chain: &Chain| chain.hook.is_some_and(|hook| [Hook::Prerouting, packet.hook].contains(&hook));
         self.chains.iter().filter(|(_, chain)| is_passed(chain)).find_map(|(name, base)| {
@@ -201,6 +132,7 @@ impl Field {
             Self::Output => Some(names(&packet.output)),
             Self::Source => covers(packet.source?),
             Self::Destination => covers(packet.destination?),
+            Self::SourceSet | Self::OriginalDestination | Self::OriginalPort => None,
             Self::Family => Some(matches!(value, "ip" | "ipv4")),
             Self::Protocol => Some(value == packet.protocol),
             Self::Port => Some((first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&packet.port)),

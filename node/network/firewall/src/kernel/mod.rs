@@ -1,6 +1,7 @@
 //! Talks to the kernel over netlink.
 
 pub(crate) mod conntrack;
+pub(crate) mod ipset;
 pub(crate) mod nftables;
 pub(crate) mod packet_log;
 pub(crate) mod route;

@@ -82,7 +82,7 @@ pub(crate) fn socket_match() -> Contents {
 }
 
 /// The condition that `field` holds one of the marks of cluster ports.
-fn is_marked(field: &str) -> String {
+pub(super) fn is_marked(field: &str) -> String {
     format!("{field} mark & {CLUSTER_PORT_MASK:#x} == {CLUSTER_PORT:#x}")
 }
 
@@ -241,8 +241,8 @@ impl Builder<'_> {
         // Containers and nodes take the plain tunnel: a reply to a node's own address would never leave that node.
         let mut wrap = rules!["iifname {bridges} return", "iifname @engine_bridges return"];
         // VXLAN leads only to containers with their own address. A server on a host's network would reply past it.
-        wrap.push("ip daddr @hosts return".to_owned());
-        wrap.push(format!("ip saddr != @nodes ct mark set {FROM_OUTSIDE:#x} ct mark set ip daddr map @mark_of_subnet"));
+        let choose_host = "ip daddr != @hosts ct mark set ip daddr map @mark_of_subnet";
+        wrap.push(format!("ip saddr != @nodes ct mark set {FROM_OUTSIDE:#x} {choose_host}"));
         self.contents.add_chain("choose_path", wrap);
         let is_cluster_port = is_marked("ct");
         let steer = rules![

@@ -14,18 +14,18 @@ use crate::firewall::open_socket;
 use crate::kernel::conntrack::{Flow, delete_flows};
 use crate::{Finding, LocalFacts, Repair, Traffic};
 
-const HOST: &str = "192.0.2.1";
+pub(super) const HOST: &str = "192.0.2.1";
 const CLIENT: &str = "192.0.2.9";
-const FLOATING: &str = "192.0.2.50";
-const NEAR: &str = "10.200.1.2";
-const FAR: &str = "10.200.2.2";
+pub(super) const FLOATING: &str = "192.0.2.50";
+pub(super) const NEAR: &str = "10.200.1.2";
+pub(super) const FAR: &str = "10.200.2.2";
 
-fn service() -> ServiceKey {
+pub(super) fn service() -> ServiceKey {
     ServiceKey::parse("shop/web").expect("a key")
 }
 
 /// Opens a port at these addresses of both hosts, for port 8000 of these containers.
-fn publish(lab: &mut Lab, protocol: Protocol, number: u16, addresses: &[&str], backends: &[&str]) {
+pub(super) fn publish(lab: &mut Lab, protocol: Protocol, number: u16, addresses: &[&str], backends: &[&str]) {
     let open = OpenPort {
         is_http_proxy: false,
         port: Port { protocol, number },
@@ -48,7 +48,7 @@ fn publish(lab: &mut Lab, protocol: Protocol, number: u16, addresses: &[&str], b
 }
 
 /// A lab whose hosts have the engine's rules and a strict reverse path filter, and one container each.
-fn with_containers() -> Result<(Lab, Namespace, Namespace), String> {
+pub(super) fn with_containers() -> Result<(Lab, Namespace, Namespace), String> {
     let mut lab = Lab::new()?;
     for host in [&lab.one, &lab.two] {
         if let Some(error) = host.firewall.vxlan_error() {
@@ -425,4 +425,37 @@ fn operators_rule_in_docker_user_closes_a_cluster_port() {
     assert!(lab.lan.is_dropped("192.0.2.1:80"));
     lab.one.net.run("iptables-nft -D DOCKER-USER -i eth0 -j DROP");
     lab.lan.open("192.0.2.1:80", &server);
+}
+
+#[test]
+fn network_inside_the_pool_reaches_published_ports_and_gets_no_other_packet_of_a_container() {
+    let (mut lab, near, far) = lab!(with_containers());
+    lab.one.net.run("ip route flush dev dlt; ip route add 10.200.2.0/24 dev dlt via 10.200.2.1 onlink");
+    lab.one.net.run("ip route add 10.201.0.0/32 dev dlt via 10.200.2.1 onlink src 10.200.1.1");
+    lab.lan.run("ip address add 10.200.9.9/32 dev eth0; ip route replace 192.0.2.0/24 dev eth0 src 10.200.9.9");
+    let mut connections = Vec::new();
+    for (number, container, address) in [(81, &near, NEAR), (82, &far, FAR)] {
+        publish(&mut lab, Protocol::Tcp, number, &[HOST], &[address]);
+        connections.push(lab.lan.open(&format!("{HOST}:{number}"), &container.listen(8000)));
+    }
+    lab.one.restart();
+    lab.apply();
+    assert!(lab.one.net.run("conntrack -L -s 10.200.9.9").contains("dport=81"), "the client is no ended container");
+    for connection in connections {
+        connection.exchange().expect("the connection outlasts a restart");
+    }
+
+    let office = lab.lan.listen(80);
+    lab.one.net.open("10.200.9.9:80", &office);
+    assert!(near.is_refused("10.200.9.9:80"));
+
+    lab.lan
+        .run("nft 'table ip watch { chain c { type filter hook prerouting priority 0; tcp dport 8000 counter; }; }'");
+    lab.join(FAR, &["near"]);
+    lab.one.plan.ingress.vxlan_peers.clear();
+    lab.apply();
+    lab.one.net.run("ip route flush dev dlt");
+    assert!(near.is_dropped("10.200.2.2:8000"));
+    assert!(lab.lan.is_dropped("192.0.2.1:82"));
+    assert!(lab.lan.run("nft list table ip watch").contains("packets 0 "));
 }

@@ -128,7 +128,7 @@ impl Host {
         let mut tunnel = self.enter(|| Tunnel::open(self.config.clone()).unwrap());
         assert_eq!(tunnel.kind() == Kind::Kernel, self.device == Device::Kernel, "{}", tunnel.kind());
         let pools = ["10.176.0.0/12".parse().unwrap(), "fd76::/16".parse().unwrap()];
-        tunnel.set_routes(&[self.address(), self.address_v6()], &pools).unwrap();
+        tunnel.set_routes(&[self.address(), self.address_v6()], &pools, &[]).unwrap();
         *self.tunnel() = Some(tunnel);
         self.set_peers(peers);
     }

@@ -81,6 +81,27 @@ fn deleted_device_route_or_address_is_restored() {
 }
 
 #[test]
+fn subnet_inside_a_network_of_the_host_is_routed_only_while_the_host_has_no_route_to_that() {
+    for device in devices() {
+        let host = Host::new(1, device);
+        host.run("ip link add vpn up type veth peer name far; ip link set far up; ip route add 10.0.0.0/8 dev vpn");
+        host.run("ip route add 10.177.0.0/16 dev vpn metric 100; ip route add 10.176.0.0/16 dev vpn table 9");
+        host.run("ip route add blackhole 10.176.0.0/12 metric 1000");
+        host.start(&[]);
+        let address = "10.176.5.1".parse().unwrap();
+        let subnets = ["10.176.6.0/24", "10.177.6.0/24"].map(|subnet| subnet.parse().unwrap());
+        let pool = "10.176.0.0/12".parse().unwrap();
+        host.tunnel().as_mut().unwrap().set_routes(&[address], &subnets, &[pool]).unwrap();
+        let list = format!("ip route show dev {DEVICE} | cut -d ' ' -f 1 | xargs");
+        assert_eq!(host.run(&list).trim(), "10.176.6.0/24");
+
+        host.run("ip route delete 10.177.0.0/16");
+        host.tick();
+        assert_eq!(host.run(&list).trim(), "10.176.6.0/24 10.177.6.0/24");
+    }
+}
+
+#[test]
 fn routes_survive_deletion_of_a_bridge_with_the_same_address() {
     for device in devices() {
         let host = Host::new(1, device);
@@ -88,7 +109,7 @@ fn routes_survive_deletion_of_a_bridge_with_the_same_address() {
         host.start(&[]);
         let address = "10.176.5.1".parse().unwrap();
         let pool = "10.176.0.0/12".parse().unwrap();
-        host.tunnel().as_mut().unwrap().set_routes(&[address], &[pool]).unwrap();
+        host.tunnel().as_mut().unwrap().set_routes(&[address], &[pool], &[]).unwrap();
         host.run("ip link delete br0");
         assert_eq!(host.tick(), []);
         let routes = host.run(&format!("ip route show dev {DEVICE}; ip -6 route show dev {DEVICE} proto static"));

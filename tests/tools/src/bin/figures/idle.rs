@@ -1,9 +1,10 @@
-//! Measures an idle agent's memory, CPU, wake-ups and traffic, and a keeper's memory.
+//! Measures an idle agent's memory, CPU, wake-ups and traffic, its CPU with many containers, and a keeper's memory.
 
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::{Cluster, processes_in, text};
 use dunlin_tests::query;
+use dunlin_tests::site::Site;
 
 use crate::failover::ready_cluster;
 use crate::report::Figure;
@@ -13,6 +14,8 @@ use crate::sleep;
 const SETTLE: Duration = Duration::from_secs(20);
 /// The length of the measurement.
 const SPAN: Duration = Duration::from_secs(60);
+/// The stacks on a host with many containers. Each has five services with two replicas.
+const STACKS: u16 = 20;
 /// Clock ticks per second in `/proc/PID/stat`. The kernel's user-space interface has 100 on every architecture.
 pub(crate) const TICKS: f64 = 100.0;
 
@@ -31,7 +34,10 @@ pub(crate) fn status_line(pid: u32, key: &str) -> f64 {
 
 /// User and system time of all threads.
 pub(crate) fn ticks(pid: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    parse_ticks(&std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())
+}
+
+fn parse_ticks(stat: &str) -> f64 {
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     fields.filter_map(|word| word.parse::<f64>().ok()).sum()
 }
@@ -75,6 +81,38 @@ pub(crate) fn figures() -> Vec<Figure> {
         Figure::new(&idle("sent"), "bytes/s", [Some(600.0), None], rate(|c| c.sent)),
         keepers(),
     ]
+}
+
+/// Measures the agent of the one host of three that runs 200 idle containers. Each minute is one sample.
+pub(crate) fn measure_with_containers(minutes: usize) -> Figure {
+    let site = Site::start(3);
+    let host = &site.hosts[0];
+    for stack in 0..STACKS {
+        let port = 8_000 + stack;
+        let compose = format!(
+            "x-server: &server
+  image: busybox
+  pull_policy: never
+  command: httpd -f
+  deploy: {{replicas: 2, placement: {{constraints: [node.hostname == h1]}}}}
+services: {{web: {{<<: *server, ports: ['{port}:80']}}, a: *server, b: *server, c: *server, d: *server}}"
+        );
+        host.deploy(&format!("app{stack}"), &compose);
+    }
+    assert_eq!(host.sh("docker ps --quiet").lines().count(), 10 * usize::from(STACKS));
+    // The agent measures the files of new containers once.
+    sleep(3 * SETTLE);
+
+    let stat = format!("/proc/{}/stat", host.sh("cat /run/agent.pid").trim());
+    let read_ticks = || parse_ticks(&std::fs::read_to_string(host.path(&stat)).expect("the agent"));
+    let measure = |_| {
+        let start = Instant::now();
+        let before = read_ticks();
+        sleep(SPAN);
+        (read_ticks() - before) / TICKS / start.elapsed().as_secs_f64() * 100.0
+    };
+    let samples = (0..minutes).map(measure).collect();
+    Figure::new("idle agent with 200 containers: processor", "% of a core", [Some(1.0), None], samples)
 }
 
 /// Measures the resident memory of the keepers of running workloads.

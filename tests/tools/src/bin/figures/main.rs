@@ -35,10 +35,11 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 30] = [
+const NAMES: [&str; 31] = [
     "deploy",
     "agent",
     "idle",
+    "containers",
     "dns",
     "fresh",
     "kill",
@@ -110,6 +111,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("idle") {
         figures.extend(idle::figures());
+    }
+    if is_wanted("containers") && site::can_run("figures of idle containers") {
+        figures.push(idle::measure_with_containers(few));
     }
     if is_wanted("dns") {
         figures.extend(dns::figures(few));

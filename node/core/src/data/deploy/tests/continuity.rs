@@ -105,17 +105,34 @@ fn global_service_keeps_its_folders_when_deployed_from_another_checkout() {
 }
 
 #[test]
-fn other_source_or_target_for_data_is_refused_until_the_flag_allows_it() {
+fn other_source_for_data_is_refused_until_the_flag_allows_it() {
     let changes = [
         redeploy("/p/data").source("db", MountSource::Host(HostPath { path: "/p/db".into(), ..HostPath::default() })),
         redeploy("/p/data").named("db", "_data"),
         redeploy("/p/data").source("db", MountSource::Volume(Volume::default())),
-        redeploy("/p/data").with("db", |db| db.spec.workload.mounts_mut()[0].target = "/db".into()),
     ];
     for world in changes {
         let refusal = world.refusal();
         assert!(refusal.starts_with("shop/db would no longer find its data in /data: /p/data on n2"), "{refusal}");
         assert!(world.follow(&refusal).try_decide().is_ok());
+    }
+}
+
+#[test]
+fn data_at_another_target_needs_the_flag_and_is_not_called_unused() {
+    let running = data().named("db", "_data").decide().services;
+    let volume = || data().named("db", "_data").home("shop_data", 2).after(&running);
+    for target in ["/db", "/data/18"] {
+        for (world, name) in [(volume(), "volume shop_data"), (redeploy("/p/data"), "/p/data")] {
+            let world = world.with("db", |db| db.spec.workload.mounts_mut()[0].target = target.into());
+            let refusal = world.refusal();
+            let expected = format!("shop/db would find {name} in {target}, and no longer in /data");
+            assert!(refusal.starts_with(&expected), "{refusal}");
+            assert_eq!(
+                world.follow(&refusal).decide().said(),
+                format!("shop/db has {name} in {target}, with its data\n")
+            );
+        }
     }
 }
 

@@ -25,9 +25,9 @@ use dunlin_network::NetworkMap;
 
 use crate::Node;
 use crate::contract::{
-    Ack, Adopted, CopyCommand, CurrentRecord, Delivery, DeliveryError, DriverCommand, DriverEvent, Event, Exit,
-    FetchOutcome, Input, NodeConfig, NotifyCommand, NotifyReport, Output, Outputs, ProbeOutcome, Reply, Request,
-    RequestId, RouteReport, StartFailure, StartSpec,
+    Ack, Adopted, ContainerFacts, CopyCommand, CurrentRecord, Delivery, DeliveryError, DriverCommand, DriverEvent,
+    Event, Exit, FetchOutcome, Input, NodeConfig, NotifyCommand, NotifyReport, Output, Outputs, ProbeOutcome, Reply,
+    Request, RequestId, RouteReport, StartFailure, StartSpec,
 };
 use crate::query::{self, AllocationRow};
 
@@ -65,6 +65,8 @@ pub(crate) struct Host {
     pub(crate) lost_volumes: bool,
     /// An image pull is in progress: starts do not complete, and fetches report `Coming`.
     pub(crate) pulling: bool,
+    /// What the driver reports about each container that it starts or adopts.
+    pub(crate) facts: Option<ContainerFacts>,
     /// The driver does not reply to `Fetch`.
     pub(crate) ignores_fetches: bool,
     /// Workloads ignore `Stop`.
@@ -235,6 +237,7 @@ impl Cluster {
                 engine_down: false,
                 lost_volumes: false,
                 pulling: false,
+                facts: None,
                 ignores_fetches: false,
                 ignores_stops: false,
                 withholds_probes: false,
@@ -314,6 +317,16 @@ impl Cluster {
             self.enqueue(n, Duration::ZERO, routes);
         }
         self.enqueue(n, self.adoption_delay, Input::Driver(DriverEvent::Adopted(found)));
+        let running: Vec<_> = self.hosts[n].running.values().map(|spec| (spec.alloc, spec.attempt)).collect();
+        for (alloc, attempt) in running {
+            self.report_facts(n, alloc, attempt, self.adoption_delay);
+        }
+    }
+
+    fn report_facts(&mut self, n: usize, alloc: AllocId, attempt: u32, after: Duration) {
+        if let Some(facts) = self.hosts[n].facts.clone().map(Box::new) {
+            self.enqueue(n, after, Input::Driver(DriverEvent::Inspected { alloc, attempt, facts }));
+        }
     }
 
     /// Kills the agent. Its workloads keep running.
@@ -615,7 +628,9 @@ impl Cluster {
                     DriverEvent::StartFailed { alloc, attempt, failure }
                 } else {
                     host.running.insert(alloc, *spec);
-                    DriverEvent::Started { alloc, attempt, instance: None }
+                    self.report_facts(n, alloc, attempt, LATENCY);
+                    let started = DriverEvent::Started { alloc, attempt, instance: None };
+                    return self.enqueue(n, LATENCY, Input::Driver(started));
                 }
             }
             DriverCommand::Fetch { .. } if host.ignores_fetches => return,

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod locations;
+mod port_variable;
 mod route_names;
 mod routes;
 

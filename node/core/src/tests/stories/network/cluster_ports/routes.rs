@@ -1,7 +1,7 @@
 //! HTTP routes: the owner of a name, shared middlewares, and the replicas that get requests.
 
-use dunlin_gossip::model::RoutePorts;
-use dunlin_network::http::{HTTP, plan_table};
+use dunlin_gossip::model::{ContainerOption, FaultKind, RoutePorts, TakenPort, Workload};
+use dunlin_network::http::{HTTP, list_targets, plan_table};
 use dunlin_routes::Entry;
 
 use super::*;
@@ -9,7 +9,7 @@ use crate::contract::SealedEdit;
 use crate::contract::edits::HttpEdit;
 use crate::http::upstreams::list_own_replicas;
 use crate::query;
-use crate::tests::stories::refused;
+use crate::tests::stories::{agent_faults, refused};
 
 pub(super) fn site(host: &str) -> Service {
     let mut service = containers(1);
@@ -122,6 +122,17 @@ fn route_without_a_port_waits_for_those_of_the_image() {
     cluster.until("the port", 5, |cluster| serving_ports(cluster) == [3000]);
     assert_eq!(problems(&cluster), ["route-unreachable:shop/web"]);
     assert_eq!(map(&cluster, 0).ingress.ports[&HTTP][0].scope, PublishScope::Private);
+}
+
+#[test]
+fn replica_that_one_proxy_cannot_reach_is_a_problem_until_its_route_is_removed() {
+    let mut cluster = cluster_opening(2, 2);
+    deploy_and_wait(&mut cluster, Service { mode: containers(2).mode, ..site("a.lan") }, 2);
+    let (address, alloc) = list_targets(map(&cluster, 1), id(1)).pop_first().expect("a replica");
+    agent_faults::report(&mut cluster, 1, &[(FaultKind::REPLICA_UNREACHABLE, &format!("{alloc}:{}", address.port()))]);
+    cluster.until("the problem", 5, |cluster| problems(cluster) == ["route-unreachable:shop/web"]);
+    written(&cluster.deploy(0, &[("web", containers(2))]));
+    assert_eq!(problems(&cluster), [""; 0]);
 }
 
 #[test]
@@ -271,4 +282,94 @@ fn traefik_route_keeps_its_port_until_a_deploy_announces_the_lowest() {
     report_image(&mut cluster);
     assert_eq!(serving_ports(&cluster), [3000]);
     assert!(!written(&cluster.deploy(0, &[("web", service)])).warnings.concat().contains("Traefik"));
+}
+
+/// A service that publishes these TCP ports, with a route that names no port.
+fn portless_site(targets: &[u16]) -> Service {
+    let mut service = containers(1);
+    service.spec.http = vec![r#"{"host":"a.lan","https":"false"}"#.to_owned()];
+    for &target in targets {
+        let name = target.to_string();
+        service.spec.ports.push(PortSpec { name, target: Some(target), published: None, protocol: Protocol::Tcp });
+    }
+    service
+}
+
+/// Deploys a service, and reports the ports of its image once it runs.
+fn deploy_with_image_ports(cluster: &mut Cluster, service: Service, of_image: &[u16]) {
+    written(&cluster.deploy(0, &[("web", service)]));
+    cluster.run(Duration::from_secs(60));
+    for replica in list_own_replicas(view(cluster)) {
+        let ports = RoutePorts { of_image: of_image.to_vec(), closed: Vec::new() };
+        cluster.enqueue(0, Duration::ZERO, Input::RoutePorts(replica.alloc, Box::new(ports)));
+    }
+    cluster.run(Duration::from_secs(5));
+}
+
+#[test]
+fn new_route_prefers_the_only_published_web_port_and_calls_it_a_guess() {
+    for (published, of_image, expected, all) in [
+        (&[9000][..], &[8000, 9000, 9443][..], 9000, "8000, 9000, 9443"),
+        (&[9000, 9443], &[8000], 9000, "8000, 9000, 9443"),
+        (&[22], &[22, 3000], 3000, "22, 3000"),
+        (&[6881], &[8080], 8080, "6881, 8080"),
+        (&[9000, 9001], &[8000], 8000, "8000, 9000, 9001"),
+    ] {
+        let mut cluster = cluster_opening(1, 1);
+        deploy_with_image_ports(&mut cluster, portless_site(published), of_image);
+        assert_eq!(serving_ports(&cluster), [expected]);
+        assert_eq!(states(&cluster), [format!("serving port {expected} is a guess among {all}; set the route's port")]);
+    }
+}
+
+#[test]
+fn route_that_runs_keeps_its_port_when_the_published_ports_change() {
+    for (first, second, expected) in
+        [(&[][..], &[9000][..], 8000), (&[9000], &[], 9000), (&[9000], &[8000, 9000], 9000)]
+    {
+        let mut cluster = cluster_opening(1, 1);
+        deploy_with_image_ports(&mut cluster, portless_site(first), &[8000, 9000]);
+        deploy_with_image_ports(&mut cluster, portless_site(second), &[8000, 9000]);
+        assert_eq!(serving_ports(&cluster), [expected]);
+    }
+}
+
+#[test]
+fn guessed_port_makes_no_new_revision_of_the_file_or_its_export() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_with_image_ports(&mut cluster, portless_site(&[9000]), &[9000]);
+    assert_eq!(states(&cluster), ["serving "]);
+    let revision = view(&cluster).services()[&key("web")].revision;
+
+    let mut exported = portless_site(&[9000]);
+    exported.spec.labels.insert(crate::docker::EXPOSE_LABEL.into(), "9000/tcp".into());
+    for service in [portless_site(&[9000]), exported] {
+        deploy_and_wait(&mut cluster, service, 1);
+        assert_eq!(view(&cluster).services()[&key("web")].revision, revision);
+    }
+}
+
+#[test]
+fn route_leads_to_port_80_of_a_host_only_if_a_program_has_taken_it_from_the_proxy() {
+    for is_taken in [false, true] {
+        let mut cluster = Cluster::prepared(1, |_, host| {
+            host.header.drivers.push(DriverKind::Docker);
+            host.header.ingress = Some(NodeIngress::default());
+            let taken = TakenPort { port: HTTP, address: Ipv4Addr::UNSPECIFIED.into(), holder: None };
+            host.header.taken_ports.extend(is_taken.then_some(taken));
+            add_tunnel(host);
+        });
+        let mut service = portless_site(&[]);
+        let Workload::Docker(image) = &mut service.spec.workload else { panic!("it is a container") };
+        image.options.push(ContainerOption::HostNetwork);
+        deploy_with_image_ports(&mut cluster, service, &[]);
+
+        let (ports, state) = match is_taken {
+            true => (vec![80], "serving "),
+            false => (vec![], "no-replica port 80 of n0 is the proxy's own; set the route's port"),
+        };
+        assert_eq!(serving_ports(&cluster), ports);
+        assert_eq!(states(&cluster), [state]);
+        assert_eq!(problems(&cluster).contains(&"route-unreachable:shop/web".to_owned()), !is_taken);
+    }
 }

@@ -2,24 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
-use crate::iptables::list_ipv4;
+use super::{Action, Chain, Condition, Field, ForeignTable, Hook, IpVersion, Listing, Rule};
+use crate::iptables::list_all;
 
-/// Reads the IPv4 tables of iptables-nft and iptables-legacy. A backend that cannot be read is skipped.
+/// Reads the tables of iptables-nft and iptables-legacy.
 pub(super) fn read() -> Vec<ForeignTable> {
     let mut tables = Vec::new();
-    for (backend, listing) in list_ipv4() {
-        let program = if backend.is_legacy { "iptables-legacy" } else { "iptables" };
-        tables.extend(parse(program, &listing));
+    for (backend, listing) in list_all() {
+        let (program, versions) =
+            if backend.is_ipv6 { ("ip6tables", &[IpVersion::V6]) } else { ("iptables", &[IpVersion::V4]) };
+        let program = if backend.is_legacy { format!("{program}-legacy") } else { program.to_owned() };
+        match listing {
+            Ok(listing) => tables.extend(parse(&program, versions, &listing)),
+            Err(_) if backend.is_legacy => {
+                let name = format!("{program} filter");
+                tables.push(ForeignTable { name, versions, chains: BTreeMap::new(), listing: Listing::Failed });
+            }
+            // `nft` reads these tables instead.
+            Err(_) => {}
+        }
     }
     tables
 }
 
-fn parse(program: &str, listing: &str) -> Vec<ForeignTable> {
+fn parse(program: &str, versions: &'static [IpVersion], listing: &str) -> Vec<ForeignTable> {
     let mut tables = Vec::new();
     for line in listing.lines() {
         if let Some(name) = line.strip_prefix('*') {
-            tables.push(ForeignTable { name: format!("{program} {name}"), chains: BTreeMap::new() });
+            let is_partial = listing.contains(&format!("# Table `{name}' contains incompatible"));
+            let listing = if is_partial { Listing::Partial } else { Listing::Complete };
+            tables.push(ForeignTable { name: format!("{program} {name}"), versions, chains: BTreeMap::new(), listing });
         }
         let Some(ForeignTable { chains, .. }) = tables.last_mut() else { continue };
         if let Some((name, policy)) = line.strip_prefix(':').and_then(|rest| rest.split_once(' ')) {
@@ -51,8 +63,17 @@ fn parse_rule(text: &str, chains: &BTreeMap<String, Chain>) -> Option<Rule> {
             ("-m" | "--comment", _) => continue,
             ("-i", _) => Field::Input,
             ("-o", _) => Field::Output,
-            ("-s", _) => Field::Source,
-            ("-d", _) => Field::Destination,
+            ("--ctdir", "ORIGINAL") => continue,
+            // This is how iptables prints `--syn`.
+            ("--tcp-flags", "FIN,SYN,RST,ACK") if words.next_if_eq(&"SYN").is_some() => {
+                conditions.push(Condition::OneOf { field: Field::State, values: vec!["new".to_owned()], is_negated });
+                continue;
+            }
+            ("-s" | "--src-range" | "--ctorigsrc", _) => Field::Source,
+            ("--match-set", _) if words.next_if_eq(&"src").is_some() => Field::SourceSet,
+            ("-d" | "--dst-range", _) => Field::Destination,
+            ("--ctorigdst", _) => Field::OriginalDestination,
+            ("--ctorigdstport", _) => Field::OriginalPort,
             ("-p", _) => Field::Protocol,
             ("--dport" | "--dports", _) => Field::Port,
             ("--ctstate" | "--state", _) => Field::State,
@@ -62,7 +83,14 @@ fn parse_rule(text: &str, chains: &BTreeMap<String, Chain>) -> Option<Rule> {
                 continue;
             }
         };
-        let values = value.split(',').map(|value| value.replace('+', "*").replace(':', "-")).collect();
+        let value = if matches!(field, Field::Port | Field::OriginalPort) {
+            value.replace(':', "-")
+        } else if matches!(field, Field::Input | Field::Output) {
+            value.replace('+', "*")
+        } else {
+            value.to_owned()
+        };
+        let values = value.split(',').map(str::to_owned).collect();
         conditions.push(Condition::OneOf { field, values, is_negated });
     };
     Some(Rule { text: text.to_owned(), conditions, action })

@@ -4,26 +4,42 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
+use super::{Action, Chain, Condition, Field, ForeignTable, Hook, IpVersion, Listing, Rule};
 use crate::Error;
+use crate::iptables::DOCKER_USER;
 use crate::program::Program;
 
-/// Reads the tables that see IPv4 packets. Skips dunlin's own tables, and the `known` tables that `iptables` has listed.
+/// Reads the tables that see IP packets. Skips dunlin's own tables, and the `known` tables that `iptables` has listed.
 pub(super) fn read(own_table: Option<&str>, known: &[ForeignTable]) -> Result<Vec<ForeignTable>, Error> {
     let nft = Program::nft()?;
     let mut tables = Vec::new();
     for line in nft.run(&["list", "tables"], "")?.lines() {
-        let ["table", family @ ("ip" | "inet"), name] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
-        let is_known = family == "ip" && known.iter().any(|table| table.name == format!("iptables {name}"));
+        let ["table", family, name] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let versions: &[IpVersion] = match family {
+            "ip" => &[IpVersion::V4],
+            "ip6" => &[IpVersion::V6],
+            "inet" => &[IpVersion::V4, IpVersion::V6],
+            _ => continue,
+        };
+        let listed = known.iter().find(|table| table.name == format!("{family}tables {name}"));
+        let is_known = listed.is_some_and(|table| table.listing == Listing::Complete);
         let is_own = own_table.is_some_and(|own| name.starts_with(own));
         if is_known || is_own || !name.chars().all(|c| crate::config::is_plain(c) || c == '.') {
             continue;
         }
-        // A table that was deleted in the meantime counts as empty.
-        let list = |option| nft.run(&[option, "list", "table", family, name], "").unwrap_or_default();
-        let document: Value = serde_json::from_str(&list("--json")).unwrap_or_default();
-        let chains = parse(document["nftables"].as_array().map_or(&[], Vec::as_slice), &list("--handle"));
-        tables.push(ForeignTable { name: format!("nft {family} {name}"), chains });
+
+        let list = |options: &[&str]| nft.run(&[options, &["list", "table", family, name]].concat(), "");
+        let document: Value = list(&["--json"]).ok().and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
+        let objects = document["nftables"].as_array();
+        let listing = if objects.is_some() { Listing::Complete } else { Listing::Failed };
+        let texts = list(&["--terse", "--handle"]).unwrap_or_default();
+        let mut chains = parse(objects.map_or(&[], Vec::as_slice), &texts);
+        if let Some(listed) = listed {
+            // Only iptables can print the conditions in its own chains.
+            let is_root = |name: &str, chain: &Chain| chain.hook.is_some() || name == DOCKER_USER;
+            chains.retain(|name, chain| !(is_root(name, chain) && listed.chains.contains_key(name)));
+        }
+        tables.push(ForeignTable { name: format!("nft {family} {name}"), versions, chains, listing });
     }
     Ok(tables)
 }

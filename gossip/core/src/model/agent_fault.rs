@@ -1,0 +1,66 @@
+//! The lasting faults that an agent has found, and that an operator must mend. No placement depends on them.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::Wall;
+
+/// The kind of an [`AgentFault`]. It is a number, so that a node can read and show kinds of later versions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct FaultKind(pub u16);
+
+impl FaultKind {
+    /// A copy of this or another node was turned away. The subject is `NODE IP`: the node's id and the copy's address.
+    pub const DUPLICATE_NODE: Self = Self(1);
+    /// A registry rejects the cluster's login. The subject is the registry's host.
+    pub const LOGIN_REJECTED: Self = Self(2);
+    /// The node's HTTP proxy cannot connect to a ready replica. The subject is `ALLOCATION:PORT`.
+    pub const REPLICA_UNREACHABLE: Self = Self(3);
+    /// The node does not serve the API over TLS.
+    pub const API_CLOSED: Self = Self(4);
+    /// A part of the node's DNS server fails. The subject names the part.
+    pub const DNS_FAILED: Self = Self(5);
+    /// The node cannot renew or replace its own certificate.
+    pub const CERTIFICATE_STUCK: Self = Self(6);
+    /// The node's clock is so wrong that it accepts no writes.
+    pub const CLOCK_WRONG: Self = Self(7);
+    /// The node skips a record that is damaged, or that made it panic. The subject names the record.
+    pub const RECORD_SKIPPED: Self = Self(8);
+    /// No other node takes a copy of an image that no registry has. The subject is the image's name.
+    pub const IMAGE_NOT_COPIED: Self = Self(9);
+    /// `docker volume prune` would delete a volume. The subject is its name.
+    pub const VOLUME_UNPROTECTED: Self = Self(10);
+    /// A container that has ended cannot be removed. The subject is its id.
+    pub const CONTAINER_STAYS: Self = Self(11);
+    /// Something else that is unused cannot be removed. The subject names it.
+    pub const CLEANUP_FAILED: Self = Self(12);
+    /// The engine's network predates an upgrade of the engine. The subject is its subnet.
+    pub const NETWORK_OUTDATED: Self = Self(13);
+    /// The node cannot open the cluster's Docker sockets.
+    pub const SOCKETS_CLOSED: Self = Self(14);
+    /// A running container lacks its routes into the service network. The subject is its id.
+    pub const CONTAINER_CUT_OFF: Self = Self(15);
+}
+
+/// One lasting fault in a node's header.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AgentFault {
+    /// The kind of the fault.
+    pub kind: FaultKind,
+    /// Tells the faults of one kind apart. It is empty if a node can have only one.
+    pub subject: String,
+    /// The cause, for people.
+    pub detail: String,
+    /// When it began.
+    pub since: Wall,
+}
+
+impl AgentFault {
+    /// Most faults in a header. They then take 20 KB of a [record](crate::limits::MAX_RECORD).
+    pub const MAX: usize = 32;
+    /// Most faults of one kind in a header. A guess: more of them have a common cause.
+    pub const MAX_PER_KIND: usize = 8;
+    /// Most bytes of a subject, and of a detail.
+    pub const MAX_TEXT: usize = 300;
+}

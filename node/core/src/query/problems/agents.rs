@@ -1,0 +1,139 @@
+//! Turns the lasting faults that agents report into problems.
+//!
+//! The faults of a down node stay listed. Otherwise each restart of its agent would end them and begin them again.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AgentFault, FaultKind};
+
+use super::{ProblemRow, suggest_doctor};
+use crate::contract::ProblemReason;
+use crate::engine::Node;
+use crate::registries::logins;
+use crate::text::{listed, node_name};
+use crate::view::View;
+
+/// The problems that the agents of all nodes report.
+pub(in crate::query) fn of_agents(node: &Node) -> Vec<ProblemRow> {
+    let view = node.view();
+    let mut faults = Vec::new();
+    for (id, known) in view.nodes() {
+        let Some(header) = known.stated().filter(|header| !header.agent_faults.is_empty()) else { continue };
+        if known.state == Some(MemberState::Left) || node.gossip().roster().is_removed(*id) {
+            continue;
+        }
+        // A dead engine or a full disk is a problem of its own, and explains why such chores fail.
+        let is_explained = |fault: &AgentFault| !header.faults.is_empty() && needs_engine_or_disk(fault.kind);
+        faults.extend(header.agent_faults.iter().filter(|fault| !is_explained(fault)).map(|fault| (*id, fault)));
+    }
+
+    let mut rows = of_logins(node, &faults);
+    rows.extend(of_duplicates(view, &faults));
+    rows.extend(faults.iter().filter_map(|(id, fault)| describe(view, *id, fault)));
+    rows
+}
+
+const fn needs_engine_or_disk(kind: FaultKind) -> bool {
+    matches!(
+        kind,
+        FaultKind::CONTAINER_STAYS
+            | FaultKind::CONTAINER_CUT_OFF
+            | FaultKind::CLEANUP_FAILED
+            | FaultKind::VOLUME_UNPROTECTED
+            | FaultKind::SOCKETS_CLOSED
+    )
+}
+
+/// One problem for each rejected login, however many nodes report it.
+fn of_logins(node: &Node, faults: &[(NodeId, &AgentFault)]) -> Vec<ProblemRow> {
+    let view = node.view();
+    let mut rows = Vec::new();
+    for (registry, login) in logins(node.gossip().state()) {
+        let mut reports = BTreeMap::new();
+        for (id, fault) in faults.iter().filter(|(_, it)| it.kind == FaultKind::LOGIN_REJECTED) {
+            // A down node cannot withdraw its report about an earlier login.
+            if fault.subject == registry && (view.is_up(*id) || login.since <= fault.since) {
+                reports.insert(node_name(view, *id), *fault);
+            }
+        }
+        let Some(first) = reports.values().min_by_key(|fault| fault.since) else { continue };
+        let hosts = listed(reports.keys().cloned().collect());
+        let text = format!("rejects the login of {} on {hosts}: {}", login.username, first.detail);
+        rows.push(ProblemRow {
+            remedy: format!("dunlin registry login {registry}"),
+            since_ms: Some(first.since.0),
+            ..ProblemRow::new(&ProblemReason::LoginRejected, "registry", registry, text)
+        });
+    }
+    rows
+}
+
+/// One problem for each copy of a node, however many nodes report it.
+fn of_duplicates(view: &View, faults: &[(NodeId, &AgentFault)]) -> Vec<ProblemRow> {
+    let mut rows = BTreeMap::new();
+    for (_, fault) in faults.iter().filter(|(_, it)| it.kind == FaultKind::DUPLICATE_NODE) {
+        let Some((id, address)) = fault.subject.split_once(' ') else { continue };
+        let Some(original) = view.nodes().keys().find(|known| known.to_string() == id) else { continue };
+        let name = node_name(view, *original);
+        let text = format!("has a copy at {address}, which was turned away; separate it, or delete it");
+        let row = ProblemRow::new(&ProblemReason::DuplicateNode, "node", name.clone(), text);
+        rows.entry(&fault.subject).or_insert_with(|| ProblemRow {
+            key: format!("{}:{id}:{address}", row.key),
+            node: Some(name),
+            remedy: format!("dunlin node separate # on {address}"),
+            since_ms: Some(fault.since.0),
+            ..row
+        });
+    }
+    rows.into_values().collect()
+}
+
+/// The problem of one fault. None for the kinds that are part of other rows.
+fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
+    let AgentFault { kind, subject, detail, since } = fault;
+    let name = node_name(view, id);
+    let of_node = |reason, what: &str| ProblemRow::new(reason, "node", name.clone(), format!("{what}: {detail}"));
+    let of_other =
+        |reason, kind, what: &str| ProblemRow::new(reason, kind, subject.clone(), format!("{what}: {detail}"));
+    let row = match *kind {
+        FaultKind::DUPLICATE_NODE | FaultKind::LOGIN_REJECTED | FaultKind::REPLICA_UNREACHABLE => return None,
+        FaultKind::API_CLOSED => of_node(&ProblemReason::ApiClosed, "does not serve the API over TLS"),
+        FaultKind::DNS_FAILED => of_node(&ProblemReason::DnsFailed, &format!("its DNS fails for {subject}")),
+        FaultKind::CERTIFICATE_STUCK => of_node(&ProblemReason::NodeCertificateStuck, "cannot change its certificate"),
+        FaultKind::CLOCK_WRONG => of_node(&ProblemReason::ClockWrong, "accepts no writes"),
+        FaultKind::RECORD_SKIPPED => of_node(&ProblemReason::RecordSkipped, "skips a record"),
+        FaultKind::CONTAINER_STAYS => {
+            of_node(&ProblemReason::CleanupFailed, &format!("cannot remove container {subject:.12}"))
+        }
+        FaultKind::CONTAINER_CUT_OFF => {
+            of_node(&ProblemReason::ContainerCutOff, &format!("cannot route container {subject:.12} to other services"))
+        }
+        FaultKind::CLEANUP_FAILED => of_node(&ProblemReason::CleanupFailed, &format!("cannot remove {subject}")),
+        FaultKind::NETWORK_OUTDATED => of_node(&ProblemReason::NetworkOutdated, &format!("cannot use {subject}")),
+        FaultKind::SOCKETS_CLOSED => of_node(&ProblemReason::SocketsClosed, "cannot open the cluster's Docker sockets"),
+        FaultKind::IMAGE_NOT_COPIED => {
+            of_other(&ProblemReason::ImageNotCopied, "image", &format!("no other node takes a copy from {name}"))
+        }
+        FaultKind::VOLUME_UNPROTECTED => {
+            of_other(&ProblemReason::VolumeUnprotected, "volume", &format!("a prune on {name} could delete it"))
+        }
+        FaultKind(number) => of_node(&ProblemReason::AgentFault, &format!("has a fault of kind {number} {subject}")),
+    };
+    let is_known_to_doctor = matches!(
+        *kind,
+        FaultKind::DNS_FAILED | FaultKind::CERTIFICATE_STUCK | FaultKind::CLOCK_WRONG | FaultKind::RECORD_SKIPPED
+    );
+    Some(ProblemRow {
+        // Two nodes can have one name, and one node several faults with one reason.
+        key: format!("{}:{id}:{}:{subject}", row.key, kind.0),
+        remedy: if is_known_to_doctor { suggest_doctor(&name) } else { String::new() },
+        node: Some(name),
+        since_ms: Some(since.0),
+        ..row
+    })
+}

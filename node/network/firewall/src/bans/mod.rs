@@ -1,0 +1,201 @@
+//! Makes the bans in the host's firewall hold at all routes and published ports.
+//!
+//! A ban in an input chain misses the clients that are forwarded to a container, and sees only the proxy's own port of
+//! the others. A ban in `DOCKER-USER` misses the clients of a proxy. So `copy` copies both kinds into a table that sees
+//! each packet before its translation. `conditions` translates the conditions of one rule.
+
+mod conditions;
+mod copy;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use dunlin_gossip::model::Port;
+use dunlin_netlink::Socket;
+use dunlin_network::IngressPlan;
+use ipnet::IpNet;
+
+pub(crate) use self::copy::BanCopy;
+use crate::foreign::{self, ForeignTable, Listing};
+use crate::kernel::ipset;
+use crate::kernel::nftables::Family;
+use crate::table::Table;
+use crate::{Config, Error, LocalFacts};
+
+/// The firewall looks for changes once a second, and a second later for each this many copied addresses. A public
+/// blocklist has tens of thousands.
+const ADDRESSES_PER_TICK: usize = 2_000;
+/// All rules are read again after this many of those intervals. The kernel reports neither an element that expires
+/// nor a legacy rule that replaces one of equal size.
+const INTERVALS_PER_READ: usize = 120;
+
+/// The packets to which the copied bans apply.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(crate) struct Scope {
+    /// Each address of each cluster port, and whether a proxy serves it.
+    cluster_ports: BTreeMap<(IpAddr, Port), bool>,
+    /// The ports that the engine has bound for this node's containers.
+    bindings: BTreeSet<Port>,
+    /// Each published number with the number in its container. The HTTP proxy counts as a container.
+    targets: BTreeSet<(u16, u16)>,
+    engine_bridges: BTreeSet<String>,
+}
+
+impl Scope {
+    pub(crate) fn new(ingress: &IngressPlan, facts: &LocalFacts) -> Self {
+        let mut scope = Self { engine_bridges: facts.engine_bridges.clone(), ..Self::default() };
+        for open in &ingress.ports {
+            for address in open.addresses.iter().filter(|address| !address.is_loopback()) {
+                scope.cluster_ports.insert((*address, open.port), open.is_proxied_at(*address));
+            }
+            let published = open.port.number;
+            scope.targets.extend(open.backends.iter().map(|backend| (published, backend.port())));
+            scope.targets.extend(open.is_http_proxy.then_some((published, published)));
+        }
+        for (port, inner) in &ingress.bindings {
+            scope.bindings.insert(*port);
+            scope.targets.insert((port.number, *inner));
+        }
+        scope
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.cluster_ports.is_empty() && self.bindings.is_empty()
+    }
+}
+
+/// The contents of the ipsets that rules have named. A rule of dunlin's that named a set would keep its owner from
+/// destroying it.
+#[derive(Debug, Default)]
+pub(crate) struct Ipsets(BTreeMap<String, Option<Vec<IpNet>>>);
+
+impl Ipsets {
+    fn get(&mut self, socket: &mut Socket, name: &str) -> Result<Option<&[IpNet]>, Error> {
+        if !self.0.contains_key(name) {
+            self.0.insert(name.to_owned(), ipset::list(socket, name).map_err(Error::io("read an ipset"))?);
+        }
+        Ok(self.0.get(name).and_then(Option::as_deref))
+    }
+
+    fn count_addresses(&self) -> usize {
+        self.0.values().flatten().map(Vec::len).sum()
+    }
+
+    /// Reads each set again, because the kernel reports no change of an ipset. Returns true if one has changed.
+    fn refresh(&mut self, socket: &mut Socket) -> Result<bool, Error> {
+        let mut has_changed = false;
+        for (name, known) in &mut self.0 {
+            let current = ipset::list(socket, name).map_err(Error::io("read an ipset"))?;
+            has_changed |= *known != current;
+            *known = current;
+        }
+        Ok(has_changed)
+    }
+}
+
+/// Keeps the table of copied bans up to date. A host without bans has no such table.
+#[derive(Debug)]
+pub(crate) struct Bans {
+    table: Table,
+    scope: Scope,
+    /// The other programs' rules, as last read.
+    foreign: Vec<ForeignTable>,
+    ipsets: Ipsets,
+    /// True if another program has changed a rule since `foreign` was read.
+    needs_read: bool,
+    /// True if another program has changed a rule since `table` was last found intact.
+    needs_check: bool,
+    /// True if the table lags behind the other fields.
+    needs_build: bool,
+    /// The number of addresses in the table. `None` if there is no table.
+    size: Option<usize>,
+    ticks_since_poll: usize,
+    polls_since_read: usize,
+}
+
+impl Bans {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            table: table(config),
+            scope: Scope::default(),
+            foreign: Vec::new(),
+            ipsets: Ipsets::default(),
+            needs_read: true,
+            needs_check: false,
+            needs_build: true,
+            size: None,
+            ticks_since_poll: 0,
+            polls_since_read: 0,
+        }
+    }
+
+    /// Sets the packets to which the bans apply. Returns true if [`Self::update`] has work that must not wait.
+    pub(crate) fn set_scope(&mut self, scope: Scope) -> bool {
+        self.needs_build |= self.scope != scope;
+        self.scope = scope;
+        self.needs_build
+    }
+
+    /// Notes that another program has changed a rule.
+    pub(crate) const fn record_change(&mut self) {
+        self.needs_read = true;
+        self.needs_check = true;
+    }
+
+    /// Brings the table up to date. Call it once a second. Returns true if it has loaded the table.
+    pub(crate) fn update(&mut self, config: &Config, socket: &mut Socket) -> Result<bool, Error> {
+        if self.needs_check {
+            // A flush may have deleted the bans too, so a damaged table is not simply loaded again.
+            self.needs_build |= self.table.detect_damage(socket)?;
+            self.needs_check = false;
+        }
+
+        self.ticks_since_poll += 1;
+        // An ipset that is not copied, such as an allowlist of countries, costs as much to read.
+        let addresses = self.size.unwrap_or(0).max(self.ipsets.count_addresses());
+        if self.needs_build || self.ticks_since_poll > addresses / ADDRESSES_PER_TICK {
+            self.ticks_since_poll = 0;
+            self.poll(config, socket)?;
+        }
+
+        if self.needs_build {
+            let copy = BanCopy::build(config, &self.scope, &self.foreign, &mut self.ipsets, socket)?;
+            self.size = copy.contents.is_some().then_some(copy.address_count);
+            match copy.contents {
+                Some(contents) => self.table.stage(contents),
+                None => self.table.delete(socket)?,
+            }
+            self.needs_build = false;
+        }
+        self.table.load(socket)
+    }
+
+    /// Reads the rules and the ipsets that may have changed.
+    fn poll(&mut self, config: &Config, socket: &mut Socket) -> Result<(), Error> {
+        self.polls_since_read += 1;
+        if self.scope.is_empty() {
+            self.foreign.clear();
+            self.needs_read = true;
+        } else if self.needs_read || self.polls_since_read >= INTERVALS_PER_READ {
+            let mut tables = foreign::read_tables(Some(&config.table))?;
+            // A table that cannot be read keeps its bans.
+            for table in tables.iter_mut().filter(|table| table.listing == Listing::Failed) {
+                if let Some(earlier) = self.foreign.iter_mut().find(|earlier| earlier.name == table.name) {
+                    table.chains = std::mem::take(&mut earlier.chains);
+                }
+            }
+            self.foreign = tables;
+            self.ipsets = Ipsets::default();
+            self.needs_read = false;
+            self.needs_build = true;
+            self.polls_since_read = 0;
+        } else {
+            self.needs_build |= self.ipsets.refresh(socket)?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn table(config: &Config) -> Table {
+    Table::new(Family::Inet, &format!("{}-bans", config.table))
+}
