@@ -191,11 +191,9 @@ impl Run<'_> {
             let allocations: Vec<_> = self.get(ListAllocations::default().read_as())?;
             baseline.compare(status.up, status.has_peers, &allocations).map(Ok).map_err(|symptom| symptom.to_string())
         });
-        verdict.map_err(|why| Setback::Unwell(format!("it has not come back well: {why}")))?.map_err(|failure| {
-            Setback::Unchanged(
-                refusal.or(failure).unwrap_or_else(|| "its agent was stopped during the trial".to_owned()),
-            )
-        })
+        verdict
+            .map_err(|why| Setback::Unwell(format!("it has not come back well: {why}")))?
+            .map_err(|failure| Setback::Unchanged(explain_unchanged(refusal, status.last_failure, failure)))
     }
 
     /// Has a node go back to its previous binary, and records the outcome. Returns true if it went back.
@@ -207,5 +205,30 @@ impl Run<'_> {
         };
         report.record(&target.id, outcome, detail);
         outcome == Outcome::Reverted
+    }
+}
+
+/// Says why a node still runs its old binary. `before` and `after` are its last failed trial before and after the order.
+///
+/// A new failure proves that the trial ran. The order's error then only says that the node's answer was lost.
+fn explain_unchanged(order_error: Option<String>, before: Option<String>, after: Option<String>) -> String {
+    let why = if after == before { order_error.or(after) } else { after.or(order_error) };
+    why.unwrap_or_else(|| "its agent was stopped during the trial".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_trial_is_named_although_the_answer_to_the_order_was_lost() {
+        let why = explain_unchanged(Some("disconnected".into()), None, Some("exit status: 2".into()));
+        assert_eq!(why, "exit status: 2");
+    }
+
+    #[test]
+    fn refusal_is_named_instead_of_an_earlier_trial() {
+        let earlier = Some("exit status: 2".to_owned());
+        assert_eq!(explain_unchanged(Some("busy".into()), earlier.clone(), earlier), "busy");
     }
 }
