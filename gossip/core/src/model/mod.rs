@@ -16,6 +16,7 @@ mod data_move;
 mod dependency;
 mod device;
 mod engine;
+mod exposure;
 mod host_fault;
 mod http;
 mod ingress;
@@ -70,6 +71,7 @@ pub use device::{
     RebalanceSource, WHOLE_DEVICE, device_kind,
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
+pub use exposure::Exposure;
 pub use host_fault::{HostFault, HostFaults};
 pub use http::{
     CertificateOrder, Credential, CredentialPurpose, FailingRoutes, Issuer, OpenOrder, OrderFailure, OrderFault,

@@ -8,8 +8,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AgentFault, AllocId, Epoch, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault, HostFaults,
-    NetworkFaults, NodeIngress, NodeName, NodeNetwork, Resources, TakenPort, Workload,
+    AgentFault, AllocId, Epoch, Exposure, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault,
+    HostFaults, NetworkFaults, NodeIngress, NodeName, NodeNetwork, Resources, TakenPort, Workload,
 };
 use crate::small_map::SmallMap;
 use crate::time::Wall;
@@ -110,6 +110,8 @@ pub struct NodeHeader {
     pub can_forward_ports: bool,
     /// The lasting faults that its agent has found. An agent of 0.4.0 reports none.
     pub agent_faults: Vec<AgentFault>,
+    /// How other sites see it. An agent of 0.4.0 reports nothing.
+    pub exposure: Exposure,
 }
 
 impl NodeHeader {
@@ -143,6 +145,7 @@ impl NodeHeader {
             can_leave_caches: false,
             can_forward_ports: false,
             agent_faults: Vec::new(),
+            exposure: Exposure::default(),
         }
     }
 

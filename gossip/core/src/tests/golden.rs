@@ -681,6 +681,14 @@ fn agent_faults_keep_their_bytes() {
 }
 
 #[test]
+fn exposure_keeps_its_bytes() {
+    let outside = Some([192, 0, 2, 2].into());
+    let exposure = crate::model::Exposure { outside, is_reached: true, neighbour: Some(NodeId([7; 16])) };
+    let expected = "eeeeef010c180100c0000202010107070707070707070707070707070707";
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.exposure = exposure, expected);
+}
+
+#[test]
 fn host_faults_keep_their_bytes() {
     use crate::model::HostFault::{DiskFull, DiskHung, EngineDiskFull, EngineDown};
     let faults = [(EngineDown, Wall(5)), (DiskFull, Wall(6)), (DiskHung, Wall(7)), (EngineDiskFull, Wall(8))];

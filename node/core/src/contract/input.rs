@@ -11,7 +11,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AgentFault, AllocId, FloatingStatus, NetworkFaults, NodeHeader, Requester};
+use dunlin_gossip::model::{AgentFault, AllocId, Exposure, FloatingStatus, NetworkFaults, NodeHeader, Requester};
 use dunlin_gossip::wire::WireVersion;
 use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
@@ -79,6 +79,8 @@ pub enum Input {
     Paths(Box<PathReport>),
     /// The agent's [lasting faults](crate::faults), at each change.
     Faults(Vec<AgentFault>),
+    /// How other sites see this node, at each change.
+    Exposure(Exposure),
     /// The state of the floating addresses on this host, at each change.
     Floating(Box<FloatingReport>),
     /// The result of an [`Output::Move`](super::Output::Move).

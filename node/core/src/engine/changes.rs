@@ -7,7 +7,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, ExitKind, NodeHeader, Port, PortHolder, Slot};
+use dunlin_gossip::model::{Allocation, ExitKind, Exposure, NodeHeader, Port, PortHolder, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
@@ -258,6 +258,14 @@ impl Node {
         }
     }
 
+    /// Publishes how other sites see this node.
+    pub(crate) fn on_exposure(&mut self, exposure: Exposure) {
+        if exposure != self.config.header.exposure {
+            self.config.header.exposure = exposure;
+            self.republish_header();
+        }
+    }
+
     /// Applies the host's new capacity, addresses, drivers and labels.
     pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant) {
         let adopted = core::mem::take(&mut self.config.header.adopted);
@@ -268,6 +276,7 @@ impl Node {
         header.network_faults = self.config.header.network_faults.clone();
         header.faults = self.config.header.faults.clone();
         header.agent_faults = self.config.header.agent_faults.clone();
+        header.exposure = self.config.header.exposure;
         header.taken_ports = self.config.header.taken_ports.clone();
         header.failing_routes = self.config.header.failing_routes.clone();
         header.floating = self.config.header.floating.clone();

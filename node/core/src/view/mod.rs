@@ -28,6 +28,7 @@ pub(crate) mod processors;
 pub(crate) mod refusal;
 mod rollout;
 mod settle;
+mod sites;
 mod sizes;
 mod stops;
 mod table;
@@ -62,6 +63,7 @@ pub(crate) use orders::{Ownership, merged_orders};
 pub(crate) use refusal::ActiveRefusals;
 pub use refusal::RefusalView;
 pub(crate) use rollout::merged_rollout;
+pub use sites::{Site, Sites};
 pub(crate) use sizes::merge_sizings;
 pub use table::{Subjects, Table};
 
@@ -125,6 +127,7 @@ pub struct View {
     drained: BTreeSet<NodeId>,
     /// The nodes whose headers list a fault of their host.
     faulted: BTreeSet<NodeId>,
+    sites: Arc<Sites>,
     volumes: BTreeMap<VolumeName, Home>,
     volumes_by_node: BTreeSet<(NodeId, VolumeName)>,
     /// The volumes whose home has no data yet.
@@ -181,6 +184,7 @@ impl View {
             orders: BTreeMap::new(),
             drained: BTreeSet::new(),
             faulted: BTreeSet::new(),
+            sites: Arc::default(),
             volumes: BTreeMap::new(),
             volumes_by_node: BTreeSet::new(),
             vacant: BTreeSet::new(),

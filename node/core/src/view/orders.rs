@@ -115,6 +115,7 @@ impl View {
         } else {
             self.faulted.remove(&node);
         }
+        self.update_sites(node, stated.as_deref());
         self.store_header(node, stated);
         true
     }

@@ -41,6 +41,7 @@ record!(NodeHeader {
         9 => can_leave_caches,
         10 => can_forward_ports,
         11 => agent_faults,
+        12 => exposure,
     }
 });
 

@@ -1,0 +1,240 @@
+//! Derives from the nodes' headers which nodes share a site, and which the internet reaches
+//! (`docs/src/design/sites.md`).
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::IpAddr;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::NodeHeader;
+
+use super::View;
+
+/// A set of nodes that share an uplink or a private network. Its name is the lowest of their outside addresses.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Site(pub IpAddr);
+
+impl fmt::Display for Site {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The part of a header that sites depend on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Facts {
+    outside: IpAddr,
+    /// True if the node advertises `outside`. Otherwise it is behind a NAT.
+    is_advertised: bool,
+    is_reached: bool,
+    neighbour: Option<NodeId>,
+}
+
+impl Facts {
+    fn of(header: &NodeHeader) -> Option<Self> {
+        Some(Self {
+            outside: header.outside_address()?,
+            is_advertised: header.advertised_public_address().is_some(),
+            is_reached: header.exposure.is_reached,
+            neighbour: header.exposure.neighbour,
+        })
+    }
+}
+
+/// The sites and entries of a cluster, whether their nodes are up or not. It is empty for a cluster on one LAN.
+///
+/// A node has no site while it has no outside address and no such node names it as a neighbour.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Sites {
+    facts: BTreeMap<NodeId, Facts>,
+    sites: BTreeMap<NodeId, Site>,
+    entries: BTreeMap<NodeId, IpAddr>,
+}
+
+impl Sites {
+    fn derive(facts: BTreeMap<NodeId, Facts>) -> Self {
+        let mut by_address: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
+        for (node, own) in &facts {
+            by_address.entry(own.outside).or_default().push(*node);
+        }
+
+        // A router that several nodes share forwards single ports at most, so none of them has the whole address.
+        let is_entry = |own: &Facts| own.is_advertised || own.is_reached && by_address[&own.outside].len() == 1;
+        let entries = facts.iter().filter(|(_, own)| is_entry(own)).map(|(node, own)| (*node, own.outside)).collect();
+
+        let sharing = by_address.values().flat_map(|nodes| nodes.iter().map(|node| (*node, nodes[0])));
+        let neighbours = facts.iter().filter_map(|(node, own)| Some((*node, own.neighbour?)));
+        let mut links: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+        for (one, other) in sharing.chain(neighbours) {
+            links.entry(one).or_default().push(other);
+            links.entry(other).or_default().push(one);
+        }
+
+        // The addresses ascend, so the lowest of a site reaches its nodes first.
+        let mut sites = BTreeMap::new();
+        for (address, nodes) in by_address {
+            let mut pending = nodes;
+            while let Some(node) = pending.pop() {
+                if let Some(linked) = links.remove(&node) {
+                    sites.insert(node, Site(address));
+                    pending.extend(linked);
+                }
+            }
+        }
+        Self { facts, sites, entries }
+    }
+
+    /// True if no node has an outside address.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.facts.is_empty()
+    }
+
+    /// A node's site, if that is known.
+    #[must_use]
+    pub fn of(&self, node: NodeId) -> Option<Site> {
+        self.sites.get(&node).copied()
+    }
+
+    /// The nodes whose site is known.
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, Site)> {
+        self.sites.iter().map(|(node, site)| (*node, *site))
+    }
+
+    /// The nodes that the internet reaches, each with its public address.
+    #[must_use]
+    pub const fn entries(&self) -> &BTreeMap<NodeId, IpAddr> {
+        &self.entries
+    }
+
+    /// True if the internet reaches the node.
+    #[must_use]
+    pub fn is_entry(&self, node: NodeId) -> bool {
+        self.entries.contains_key(&node)
+    }
+
+    /// True if other sites can open a connection to the node's agent: it is an entry, or a router forwards its port.
+    #[must_use]
+    pub fn accepts_peers(&self, node: NodeId) -> bool {
+        self.facts.get(&node).is_some_and(|own| own.is_advertised || own.is_reached)
+    }
+
+    /// True if two nodes are known to be at different sites. A node without a site has a private address, so it may
+    /// share a site with any node that advertises no public one.
+    #[must_use]
+    pub fn are_apart(&self, one: NodeId, other: NodeId) -> bool {
+        let is_advertised = |node| self.facts.get(&node).is_some_and(|own| own.is_advertised);
+        match (self.of(one), self.of(other)) {
+            (Some(one), Some(other)) => one != other,
+            _ => is_advertised(one) || is_advertised(other),
+        }
+    }
+}
+
+impl View {
+    /// The cluster's sites and entries.
+    #[must_use]
+    pub fn sites(&self) -> &Sites {
+        &self.sites
+    }
+
+    /// Derives the sites again if a node's new header changes what they depend on.
+    pub(super) fn update_sites(&mut self, node: NodeId, header: Option<&NodeHeader>) {
+        let own = header.and_then(Facts::of);
+        if self.sites.facts.get(&node) == own.as_ref() {
+            return;
+        }
+        let mut facts = self.sites.facts.clone();
+        match own {
+            Some(own) => facts.insert(node, own),
+            None => facts.remove(&node),
+        };
+        self.sites = Arc::new(Sites::derive(facts));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::model::{Exposure, NodeName};
+
+    use super::*;
+
+    const fn id(n: u8) -> NodeId {
+        NodeId([n; 16])
+    }
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().expect("an address")
+    }
+
+    fn behind(outside: &str) -> Exposure {
+        Exposure { outside: Some(ip(outside)), ..Exposure::default() }
+    }
+
+    /// A view of nodes with these advertised addresses. Their ids count from 1.
+    fn view_of(nodes: &[(&str, Exposure)]) -> View {
+        let mut view = View::empty(id(1));
+        for (n, (address, exposure)) in (1..).zip(nodes) {
+            let mut header = NodeHeader::named(NodeName::new("host").expect("a name"));
+            header.service_address = ip(address);
+            header.exposure = *exposure;
+            view.set_header(id(n), Some(Arc::new(header)));
+        }
+        view
+    }
+
+    #[test]
+    fn cluster_on_one_lan_has_no_sites() {
+        let view = view_of(&[("192.168.1.11", Exposure::default()), ("100.64.0.2", Exposure::default())]);
+        assert!(view.sites().is_empty());
+        assert!(!view.sites().are_apart(id(1), id(2)));
+    }
+
+    #[test]
+    fn nodes_share_a_site_by_their_outside_address_and_not_by_their_subnet() {
+        let view = view_of(&[
+            ("192.168.1.11", behind("192.0.2.2")),
+            ("192.168.1.12", behind("192.0.2.2")),
+            ("192.168.1.13", behind("192.0.2.3")),
+        ]);
+        assert!(!view.sites().are_apart(id(1), id(2)));
+        assert!(view.sites().are_apart(id(2), id(3)));
+        assert!(view.sites().entries().is_empty());
+    }
+
+    #[test]
+    fn neighbours_behind_a_clouds_nat_are_entries_of_one_site() {
+        let first = Exposure { is_reached: true, ..behind("198.51.100.3") };
+        let second = Exposure { is_reached: true, neighbour: Some(id(1)), ..behind("198.51.100.2") };
+        let view = view_of(&[("10.0.0.11", first), ("10.0.0.12", second)]);
+        assert_eq!(view.sites().of(id(1)), Some(Site(ip("198.51.100.2"))));
+        assert_eq!(view.sites().of(id(2)), Some(Site(ip("198.51.100.2"))));
+        assert_eq!(view.sites().entries().len(), 2);
+    }
+
+    #[test]
+    fn port_that_a_shared_router_forwards_makes_no_entry() {
+        let forwarded = Exposure { is_reached: true, ..behind("192.0.2.2") };
+        let view = view_of(&[("192.168.1.11", forwarded), ("192.168.1.12", behind("192.0.2.2"))]);
+        assert!(view.sites().accepts_peers(id(1)));
+        assert!(!view.sites().is_entry(id(1)));
+    }
+
+    #[test]
+    fn node_without_a_site_is_apart_only_from_public_nodes() {
+        let unknown = Exposure::default();
+        let view =
+            view_of(&[("192.168.1.11", unknown), ("192.168.1.12", behind("192.0.2.2")), ("198.51.100.3", unknown)]);
+        assert!(!view.sites().are_apart(id(1), id(2)));
+        assert!(view.sites().are_apart(id(1), id(3)));
+    }
+
+    #[test]
+    fn removed_header_leaves_the_sites() {
+        let mut view = view_of(&[("198.51.100.1", Exposure::default())]);
+        view.set_header(id(1), None);
+        assert_eq!(*view.sites(), Sites::default());
+    }
+}
