@@ -190,12 +190,18 @@ step_routes() {
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${route_tests[@]}"
 }
 
+# Rented servers and a home behind NAT, as a visitor sees them
+step_sites() {
+  prepare_hosts
+  RUST_TEST_THREADS=1 test_on_hosts --ignored --nocapture sites::
+}
+
 # Each ignored test on real processes that no other step runs, such as the one with Docker Compose itself
 step_other-tests() {
   prepare_hosts
   install_docker_compose
 
-  local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}" age::aging_)
+  local elsewhere=("${data_tests[@]}" "${port_tests[@]}" "${route_tests[@]}" sites:: age::aging_)
   test_on_hosts --ignored "${elsewhere[@]/#/--skip=}"
 }
 

@@ -42,6 +42,7 @@ mod removal;
 mod secrets;
 mod service_network;
 mod simulator;
+mod sites;
 mod ssh;
 mod storage;
 mod tidy;

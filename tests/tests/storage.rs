@@ -19,7 +19,7 @@ mod single_files;
 mod spare_images;
 mod standby;
 mod standby_images;
-mod support;
+pub(crate) mod support;
 mod times;
 mod twin;
 mod updates;

@@ -1,12 +1,13 @@
 //! Access control and limits: allowed networks, token buckets for UDP clients, and concurrency limits.
 //!
-//! A client outside the allowed networks gets REFUSED, in no more bytes than it sent. For a client over its rate, every
-//! second query gets a truncated reply that redirects it to TCP, and the rest are dropped. A spoofed address thus
-//! receives less than the attacker sent, and a real client still gets through. This host is never rate limited.
+//! A client outside the allowed networks gets REFUSED, in no more bytes than it sent, unless it asks for the public
+//! zone. For a client over its rate, every second query gets a truncated reply that redirects it to TCP, and the rest
+//! are dropped. A spoofed address then receives less than the attacker sent, and a real client still gets through. This
+//! host is never rate limited. Answers of the public zone exceed their queries, so strangers have a far lower rate.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -18,6 +19,8 @@ use dunlin_gossip::time::millis;
 const BUCKETS: usize = 4_096;
 /// The burst size, in seconds of the rate.
 const BURST_SECONDS: u64 = 1;
+/// UDP answers per second that one network of strangers gets at one address, from all its threads together.
+const STRANGER_RATE: u32 = 50;
 
 /// An IP network such as `10.0.0.0/8`. Without a prefix length it is a single address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -205,6 +208,34 @@ impl Buckets {
     }
 }
 
+/// One thread's token buckets for clients that may ask only for the public zone.
+#[derive(Debug)]
+pub(crate) struct StrangerBuckets {
+    rate: u32,
+    seed: u64,
+    /// Allocated on first use, because most servers have no public zone.
+    buckets: Option<Buckets>,
+}
+
+impl StrangerBuckets {
+    /// `threads` is the number of threads that share the address, and so the rate.
+    pub(crate) fn new(threads: usize, seed: u64) -> Self {
+        let threads = u32::try_from(threads).unwrap_or(u32::MAX).max(1);
+        Self { rate: STRANGER_RATE.div_ceil(threads), seed, buckets: None }
+    }
+
+    /// Takes a token of the client's /24 or /56, because a flood can spoof every address of its victim's network.
+    /// Returns false if none is left.
+    pub(crate) fn take(&mut self, client: IpAddr, now: Instant) -> bool {
+        let prefix: IpAddr = match client {
+            IpAddr::V4(v4) => Ipv4Addr::from_bits(v4.to_bits() >> 8 << 8).into(),
+            IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 72 << 72).into(),
+        };
+        let buckets = self.buckets.get_or_insert_with(|| Buckets::new(Some(self.rate), BTreeSet::new(), self.seed));
+        buckets.take(prefix, now) == Verdict::Answer
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -248,6 +279,16 @@ mod tests {
         assert!((0..100).all(|_| [here, own].iter().all(|ip| buckets.take(*ip, now) == Verdict::Answer)));
         assert_eq!(buckets.take(loud, now + Duration::from_millis(100)), Verdict::Answer);
         assert_ne!(buckets.take(loud, now + Duration::from_millis(100)), Verdict::Answer);
+    }
+
+    #[test]
+    fn strangers_of_one_network_share_a_rate_that_the_threads_divide() {
+        let mut buckets = StrangerBuckets::new(2, 1);
+        let now = Instant::now();
+        let mut take = |text: String| buckets.take(text.parse().unwrap(), now);
+        assert_eq!((0..100).filter(|n| take(format!("203.0.113.{n}"))).count(), 25);
+        assert_eq!((0..100).filter(|n| take(format!("2001:db8:0:{n:x}::1"))).count(), 25);
+        assert!(take("198.51.100.1".into()));
     }
 
     #[test]

@@ -21,8 +21,9 @@ use tokio::task::JoinHandle;
 use crate::clients::{ClientUpstreams, Clients};
 use crate::cookie::Cookies;
 use crate::forward::Forwarder;
-use crate::limits::{Buckets, ConcurrencyLimit, Network};
+use crate::limits::{Buckets, ConcurrencyLimit, Network, StrangerBuckets};
 use crate::network::ServiceNetwork;
+use crate::public::PublicZone;
 use crate::recent::Recent;
 use crate::relay::{MAX_PER_CLIENT, MAX_RELAYS};
 use crate::reply::Shared;
@@ -154,9 +155,25 @@ pub struct DnsServer {
     udp: Vec<Udp>,
     tcp: Vec<JoinHandle<()>>,
     addresses: Vec<SocketAddr>,
+    /// The addresses that are open only for the public zone.
+    public_only: BTreeMap<SocketAddr, PublicListener>,
     is_port_published: bool,
     /// The resolvers of containers. Empty if they use the default ones.
     container_upstreams: Vec<Upstream>,
+}
+
+/// An address that is open only for the public zone. Its state allows no client and has no names or resolvers, so not
+/// even a NAT that gives strangers a private address can expose those.
+struct PublicListener {
+    shared: Arc<Shared>,
+    _udp: Udp,
+    tcp: JoinHandle<()>,
+}
+
+impl Drop for PublicListener {
+    fn drop(&mut self) {
+        self.tcp.abort();
+    }
 }
 
 impl std::fmt::Debug for DnsServer {
@@ -182,6 +199,7 @@ impl DnsServer {
             udp: Vec::new(),
             tcp: Vec::new(),
             addresses: Vec::new(),
+            public_only: BTreeMap::new(),
             is_port_published: false,
             container_upstreams: Vec::new(),
         };
@@ -298,31 +316,94 @@ impl DnsServer {
         self.shared.forwarder.get().is_some_and(|forwarder| forwarder.handles(name))
     }
 
-    fn serve(&mut self, sockets: Sockets) -> Result<(), DnsError> {
-        let Sockets { bound, udp, listener } = sockets;
-        let serial = self.addresses.len() as u64 + 1;
-        let seed = self.config.seed.split("dns-threads").nth(serial);
-        let udp = Udp::start(udp, |seed| self.new_worker(bound, seed), seed);
-        self.udp.push(udp.map_err(|source| DnsError::Listen { address: bound, protocol: "udp", source })?);
-        let tally = Arc::<Tally>::default();
-        self.tallies.push(Arc::clone(&tally));
-        let shared = Arc::clone(&self.shared);
-        let idle = self.config.tcp_idle;
-        let tcp = Tcp { shared, tally, idle, seed: seed.split("tcp") };
-        self.tcp.push(tokio::spawn(tcp::listen(listener, Arc::new(tcp))));
-        self.addresses.push(bound);
-        if let Some(store) = &self.config.store {
-            store.set_served(&self.addresses);
+    /// Publishes or withdraws the public zone. Opens those of its addresses at which the server does not listen yet,
+    /// and closes those that an earlier zone needed.
+    ///
+    /// # Errors
+    /// [`DnsError`] if a socket cannot be opened. The other addresses are served, and the next call tries again.
+    pub fn set_public_zone(&mut self, zone: Option<PublicZone>) -> Result<(), DnsError> {
+        let zone = zone.map(Arc::new);
+        let wanted = zone.as_ref().map(|zone| zone.listeners.clone()).unwrap_or_default();
+        self.public_only.retain(|address, _| wanted.contains(address));
+        for shared in self.public_only.values().map(|listener| &listener.shared).chain([&self.shared]) {
+            shared.public.store(zone.clone());
         }
+
+        let mut result = Ok(());
+        for address in wanted {
+            if !covers(&self.addresses, address) && !self.public_only.contains_key(&address) {
+                let listened = self.listen_for_public_zone(address);
+                result = result.and(listened);
+            }
+        }
+        self.record_served();
+        result
+    }
+
+    fn listen_for_public_zone(&mut self, address: SocketAddr) -> Result<(), DnsError> {
+        let sockets = self.find_or_open(address, false)?;
+        let seed = self.config.seed.split("dns-public");
+        let closed = DnsConfig { allow: Vec::new(), ..DnsConfig::new(Vec::new(), &self.config.domain, "", seed) };
+        let (shared, _) = new_shared(&closed);
+        shared.public.store(self.shared.public.load_full());
+        let (udp, tcp) = self.start_workers(sockets, &shared, seed.nth(self.tallies.len() as u64))?;
+        self.public_only.insert(address, PublicListener { shared, _udp: udp, tcp });
         Ok(())
     }
 
-    /// Creates the state of one UDP thread.
-    fn new_worker(&mut self, listener: SocketAddr, seed: Seed) -> Worker {
+    /// The addresses at which the server answers for the public zone.
+    #[must_use]
+    pub fn public_listeners(&self) -> Vec<SocketAddr> {
+        let mut listeners = self.shared.public.load_full().map(|zone| zone.listeners.clone()).unwrap_or_default();
+        listeners.retain(|address| covers(&self.addresses, *address) || self.public_only.contains_key(address));
+        listeners
+    }
+
+    fn serve(&mut self, sockets: Sockets) -> Result<(), DnsError> {
+        let bound = sockets.bound;
+        let serial = self.addresses.len() as u64 + 1;
+        let seed = self.config.seed.split("dns-threads").nth(serial);
+        let shared = Arc::clone(&self.shared);
+        let (udp, tcp) = self.start_workers(sockets, &shared, seed)?;
+        self.udp.push(udp);
+        self.tcp.push(tcp);
+        self.addresses.push(bound);
+        self.record_served();
+        Ok(())
+    }
+
+    /// Starts the UDP threads and the TCP task of one address.
+    fn start_workers(
+        &mut self,
+        sockets: Sockets,
+        shared: &Arc<Shared>,
+        seed: Seed,
+    ) -> Result<(Udp, JoinHandle<()>), DnsError> {
+        let Sockets { bound, udp, listener } = sockets;
+        let threads = udp.len();
+        let udp = Udp::start(udp, |seed| self.new_worker(bound, threads, shared, seed), seed);
+        let udp = udp.map_err(|source| DnsError::Listen { address: bound, protocol: "udp", source })?;
+        let tally = Arc::<Tally>::default();
+        self.tallies.push(Arc::clone(&tally));
+        let tcp = Tcp { shared: Arc::clone(shared), tally, idle: self.config.tcp_idle, seed: seed.split("tcp") };
+        Ok((udp, tokio::spawn(tcp::listen(listener, Arc::new(tcp)))))
+    }
+
+    /// Tells the store which of its sockets are in use.
+    fn record_served(&self) {
+        if let Some(store) = &self.config.store {
+            let served: Vec<SocketAddr> = self.addresses.iter().chain(self.public_only.keys()).copied().collect();
+            store.set_served(&served);
+        }
+    }
+
+    /// Creates the state of one of an address's `threads` UDP threads.
+    fn new_worker(&mut self, listener: SocketAddr, threads: usize, shared: &Arc<Shared>, seed: Seed) -> Worker {
         let tally = Arc::<Tally>::default();
         self.tallies.push(Arc::clone(&tally));
         let buckets = Buckets::new(self.config.rate, self.config.own.clone(), seed.split("buckets").0);
-        Worker { listener, shared: Arc::clone(&self.shared), tally, buckets, rng: seed.split("shuffle").rng() }
+        let strangers = StrangerBuckets::new(threads, seed.split("strangers").0);
+        Worker { listener, shared: Arc::clone(shared), tally, buckets, strangers, rng: seed.split("shuffle").rng() }
     }
 
     /// The addresses that the server listens on.
@@ -376,6 +457,10 @@ impl DnsServer {
 
     /// Stops reading queries, and waits at most `within` for forwarded ones. TCP answers in progress are cut off.
     pub async fn stop(mut self, within: Duration) {
+        for mut listener in std::mem::take(&mut self.public_only).into_values() {
+            listener.tcp.abort();
+            let _aborted = (&mut listener.tcp).await;
+        }
         for listener in self.tcp.drain(..) {
             listener.abort();
             // The socket closes only when the task has finished.
@@ -399,7 +484,7 @@ impl Drop for DnsServer {
     }
 }
 
-fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
+pub(crate) fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
     let mut zone = Zone::new(&config.domain, &config.cluster, DnsPolicy::default().ttl);
     if let Some(here) = config.here {
         zone = zone.seen_from(here);
@@ -412,6 +497,7 @@ fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
     let shared = Shared {
         zone: ArcSwap::from_pointee(zone),
         network: ArcSwapOption::empty(),
+        public: ArcSwapOption::empty(),
         hold_until: Instant::now() + config.hold,
         pool_listener: config.pool_listener,
         negatives_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },

@@ -26,6 +26,7 @@ use crate::decode::{decode, opt_at};
 use crate::forward::Forwarder;
 use crate::limits::{ConcurrencyLimit, Network};
 use crate::network::{Outcome, ServiceNetwork, TTL};
+use crate::public::PublicZone;
 use crate::recent::Recent;
 use crate::records;
 use crate::resolver::RELAYED;
@@ -42,6 +43,8 @@ pub(crate) struct Shared {
     pub(crate) zone: ArcSwap<Zone>,
     /// `None` while this node has no service network.
     pub(crate) network: ArcSwapOption<ServiceNetwork>,
+    /// The zone that every client may ask for. `None` unless this node answers for one.
+    pub(crate) public: ArcSwapOption<PublicZone>,
     /// The time from which negative answers are allowed. Unset while the zone is not ready.
     pub(crate) negatives_from: OnceLock<Instant>,
     /// When queries stop waiting for the zone.
@@ -71,9 +74,14 @@ pub(crate) struct Shared {
 impl Shared {
     /// True if the client is in an allowed network, is a cluster node, or is in the service network's pools.
     pub(crate) fn allows(&self, client: IpAddr) -> bool {
-        self.allow.iter().any(|network| network.contains(client))
+        self.allow.iter().any(|network| network.contains(client)) && !self.is_untrusted_router(client)
             || self.zone.load().has_node_at(client)
             || self.network.load().as_ref().is_some_and(|network| network.contains(client))
+    }
+
+    /// True if a query from this address may be a stranger's that a router has masqueraded.
+    fn is_untrusted_router(&self, client: IpAddr) -> bool {
+        self.public.load().as_ref().is_some_and(|zone| zone.untrusted_routers.contains(&client))
     }
 
     /// True if the quick path may answer this client: it is allowed, and its answers do not depend on its address.
@@ -84,6 +92,11 @@ impl Shared {
                 .load()
                 .as_ref()
                 .is_none_or(|network| !network.is_member(client) && !network.may_be_peer_s_member(client))
+    }
+
+    /// True if a name lies in the cluster's zone.
+    fn is_internal(&self, name: &Name) -> bool {
+        Fqdn::from_labels(name.iter()).within(self.zone.load().origin()).is_some()
     }
 
     /// True if the client's address lies in the service network's pools.
@@ -207,8 +220,16 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
     }
     let is_allowed = shared.allows(client.address);
     let query = request.queries.pop();
-    let (edns, max_size, early) = edns(shared, &request, client, is_allowed);
-    let offers_recursion = shared.offers_recursion();
+    let zone = shared.public.load();
+    // The cluster's zone may lie within the public one.
+    let public = zone.as_deref().zip(query.as_ref()).filter(|(zone, query)| {
+        is_query && zone.handles(client, query) && !(is_allowed && shared.is_internal(query.name()))
+    });
+    let public_answer = public.map(|(zone, query)| zone.answer(query, rng));
+    let is_public = public_answer.is_some();
+    let (edns, max_size, early) = edns(shared, &request, client, is_allowed || is_public);
+    // Resolvers distrust a name server that offers recursion, and scanners report it as open.
+    let offers_recursion = shared.offers_recursion() && !is_public && (is_allowed || zone.is_none());
     let mut incoming = ClientQuery {
         address: client.address,
         head: request.metadata,
@@ -224,7 +245,7 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
     let sections = match early {
         Some(code) => Sections::error(code),
         None if !is_query => Sections::error(ResponseCode::NotImp),
-        None => match sections(shared, &incoming, client, rng, tally) {
+        None => match public_answer.or_else(|| sections(shared, &incoming, client, rng, tally)) {
             Some(sections) => sections,
             None => {
                 if let Some(network) = shared.network.load().as_ref()
@@ -246,7 +267,9 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
     let code = sections.code;
     match incoming.finish(sections, tally) {
         // A name that points into the header expands in the answer, which would amplify spoofed traffic.
-        Some(bytes) if !is_allowed && bytes.len() > message.len() => Reply::Send(header_only(message, code)),
+        Some(bytes) if !is_allowed && !is_public && bytes.len() > message.len() => {
+            Reply::Send(header_only(message, code))
+        }
         Some(bytes) => Reply::Send(bytes),
         None => fail(ResponseCode::ServFail),
     }

@@ -2,7 +2,7 @@
 //! thread that blocks in the kernel costs less per query than a task that a reactor wakes.
 
 use std::io::{self, PipeReader, PipeWriter, Write as _};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::forward::ReplyChannel;
-use crate::limits::{Buckets, Verdict};
+use crate::limits::{Buckets, StrangerBuckets, Verdict};
 use crate::mmsg::{Batch, enable_pktinfo};
 use crate::reply::{Client, Reply, Shared, has_valid_cookie, redirect_to_tcp, reply};
 use crate::tally::{Tally, add};
@@ -84,6 +84,7 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) tally: Arc<Tally>,
     pub(crate) buckets: Buckets,
+    pub(crate) strangers: StrangerBuckets,
     pub(crate) rng: Rng,
 }
 
@@ -205,6 +206,10 @@ impl Worker {
             self.tally.count_quick(quick);
             return quick.len;
         }
+        if self.limits_stranger(question, address, now) {
+            add(&self.tally.limited);
+            return redirect_to_tcp(question).map_or(0, |bytes| copy(&bytes, buffer));
+        }
         match reply(&self.shared, question, client, &mut self.rng, &self.tally) {
             Reply::Send(bytes) => copy(&bytes, buffer),
             Reply::Forward(incoming) => {
@@ -213,5 +218,14 @@ impl Worker {
             }
             Reply::Nothing => 0,
         }
+    }
+
+    /// Counts a stranger's query while a public zone is served. True if the stranger must use TCP, because it is over
+    /// its rate and no cookie proves its address.
+    pub(crate) fn limits_stranger(&mut self, question: &[u8], client: IpAddr, now: Instant) -> bool {
+        self.shared.public.load().is_some()
+            && !self.shared.allows(client)
+            && !self.strangers.take(client, now)
+            && !has_valid_cookie(&self.shared, question, client)
     }
 }

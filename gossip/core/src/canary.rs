@@ -72,10 +72,14 @@ bugs! {
     CutForgottenEarly = "cut-forgotten-early",
     /// `whatif` says that a standby takes over, although it is not armed (P13).
     UnarmedCalledSafe = "unarmed-called-safe",
+    /// `whatif` forgets that sites behind NAT reach each other only through a relay.
+    RelayIgnored = "relay-ignored",
     /// A takeover waits for an operator after one error of the disk (P3).
     TakeoverGivesUp = "takeover-gives-up",
     /// Most voters stay in one zone, whose loss then stops the armed data of all zones.
     VotersShareZone = "voters-share-zone",
+    /// A public application on the only entry is armed, so an outage at another site stops it.
+    OnlyEntryArmed = "only-entry-armed",
     /// A point expires by its own age, although it has the state until its successor (P14).
     PointExpiresByOwnAge = "point-expires-by-own-age",
     /// The points of an expired backup are deleted while the target still lists it (P14).
@@ -104,6 +108,8 @@ bugs! {
     OldHomeRests = "old-home-rests",
     /// A home waits five minutes for a standby that nobody has asked for (P3).
     LoneHostWaits = "lone-host-waits",
+    /// A home chooses only a standby with a private address, so rented servers get none (P3).
+    StandbyOnlyInLan = "standby-only-in-lan",
     /// The time in which all hosts were off counts as lost writes, so no standby takes over (P3).
     BlackoutCountsAsLoss = "blackout-counts-as-loss",
     /// After a blackout, the copy of idle data seems as old as its last change, so no standby takes over (P3).
@@ -327,6 +333,8 @@ bugs! {
     PortOpenUnasked = "port-open-unasked",
     /// The constraints of a floating address are ignored, so a node that they exclude may own it.
     OwnerUnconstrained = "owner-unconstrained",
+    /// A public name still leads to an entry that is down.
+    DeadEntryAnswered = "dead-entry-answered",
 }
 
 impl Bug {

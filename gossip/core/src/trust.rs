@@ -110,7 +110,7 @@ impl Roster {
             return None;
         }
         let header = state.value(&RecordId::header(node)).and_then(Record::header);
-        let mut addresses = header.map(|header| header.addresses.clone()).unwrap_or_default();
+        let mut addresses = header.map(|header| header.list_dial_addresses()).unwrap_or_default();
         for address in &entry.addresses {
             if !addresses.contains(address) {
                 addresses.push(*address);

@@ -2,9 +2,10 @@
 //!
 //! The book mirrors the roster through [`PeerChange`](dunlin_gossip::contract::PeerChange). It decides only which
 //! address of a peer to use: the source of the newest authentic packet, or else each address in turn until one replies.
+//! A peer at another site also has a [fallback](crate::fallback) through the tunnel.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 
@@ -12,6 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::RosterEntry;
 
 use crate::anchor::Anchor;
+use crate::fallback::Fallbacks;
 use crate::keys::{KeyError, certificate_key, node_id};
 
 /// Unanswered packets before the next address is tried. Applies only while `is_settled` is false.
@@ -73,6 +75,7 @@ pub(crate) struct Book {
     removed: RwLock<HashSet<NodeId>>,
     /// Forgotten nodes. They may open a link to learn that they were forgotten, and do nothing else.
     forgotten: RwLock<HashSet<NodeId>>,
+    pub(crate) fallbacks: Fallbacks,
 }
 
 /// The roster status of a certificate's owner.
@@ -95,7 +98,7 @@ impl Book {
         let peers = RwLock::default();
         let removed = RwLock::default();
         let forgotten = RwLock::default();
-        Self { anchor, stale, peers, removed, forgotten }
+        Self { anchor, stale, peers, removed, forgotten, fallbacks: Fallbacks::default() }
     }
 
     pub(crate) fn anchor(&self) -> Arc<Anchor> {
@@ -240,7 +243,7 @@ impl Book {
         })
     }
 
-    /// Records the newest packet of `node`.
+    /// Records the newest packet of `node`. It must not have come through the tunnel.
     pub(crate) fn record_packet(&self, node: NodeId, from: SocketAddr) {
         self.read(|peers| {
             if let Some(peer) = peers.get(&node) {
@@ -257,6 +260,9 @@ impl Book {
 
     /// Records that authentic, non-replayed traffic from `node` came from `from`.
     pub(crate) fn record_source(&self, node: NodeId, from: SocketAddr) {
+        if self.fallbacks.record_received(node, from, false) {
+            return;
+        }
         let same = |p: &Peer| p.proven && p.current == Some(from) && p.unanswered == 0 && p.refused == 0;
         if self.read(|peers| peers.get(&node).is_none_or(same)) {
             return;
@@ -268,6 +274,20 @@ impl Book {
                 peer.unanswered = 0;
                 peer.refused = 0;
                 peer.observed = Some(from).filter(|from| !peer.known.contains(from));
+            }
+        });
+    }
+
+    /// Forgets that traffic of `node` came from `source`, unless the node advertises that address.
+    pub(crate) fn forget_source(&self, node: NodeId, source: IpAddr) {
+        self.write(|peers| {
+            if let Some(peer) = peers.get_mut(&node)
+                && peer.observed.is_some_and(|observed| observed.ip() == source)
+            {
+                peer.observed = None;
+                peer.current = peer.known.first().copied();
+                peer.proven = false;
+                peer.last_packet = Mutex::default();
             }
         });
     }

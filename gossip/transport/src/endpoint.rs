@@ -34,7 +34,7 @@ use crate::request::{Pool, Window};
 use crate::seal::Sealer;
 use crate::socket::Socket;
 use crate::tls::{self, CertResolver};
-use crate::{serve, vouch};
+use crate::{fallback, serve, vouch};
 
 /// Timeout of a dial, across all addresses.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -136,7 +136,7 @@ pub(crate) struct Inner {
     pub(crate) handovers: Semaphore,
     pub(crate) join_rate: HostRateLimiter,
     pub(crate) handover_rate: HostRateLimiter,
-    socket: Arc<Socket>,
+    pub(crate) socket: Arc<Socket>,
     pub(crate) local: SocketAddr,
     pub(crate) client: quinn::ClientConfig,
     pub(crate) request_client: quinn::ClientConfig,
@@ -280,7 +280,7 @@ impl Net {
         let Some(address) = inner.book.packet_address(to) else { return };
         let sealed = inner.packets.sealer().seal(to, &bytes);
         match sealed {
-            Ok(datagram) => inner.socket.send_packet(address, datagram),
+            Ok(datagram) => inner.send_sealed(to, address, datagram),
             Err(why) => tracing::warn!(%to, %why, "a packet was not sent"),
         }
     }
@@ -334,7 +334,7 @@ impl Net {
     pub async fn request_authority(&self, peer: NodeId) -> Result<HandoverReply, NetError> {
         let addresses = self.inner.book.dial_addresses(peer).ok_or(NetError::UnknownPeer(peer))?;
         let mut reasons = Vec::new();
-        for address in addresses {
+        for address in addresses.into_iter().chain(self.inner.book.fallbacks.dial_address(peer)) {
             match self.inner.fetch_authority(peer, address).await {
                 Ok(handed) => return Ok(handed),
                 Err(why) => reasons.push(format!("{address}: {why}")),
@@ -475,23 +475,50 @@ impl Inner {
         }
     }
 
-    /// Opens a new connection, trying the peer's addresses in order.
+    /// Opens a new connection, trying the peer's addresses in order, and its fallback at the same time.
     pub(crate) async fn connect(
         self: &Arc<Self>,
         peer: NodeId,
         client: &quinn::ClientConfig,
     ) -> Result<Arc<Conn>, NetError> {
         let addresses = self.book.dial_addresses(peer).ok_or(NetError::UnknownPeer(peer))?;
+        let direct = self.connect_in_order(client, peer, addresses);
+        let connected = match self.book.fallbacks.dial_address(peer) {
+            Some(address) => {
+                let tunnelled = self.connect_in_order(client, peer, vec![address]);
+                if self.book.fallbacks.is_in_use(peer) {
+                    fallback::race(tunnelled, direct).await
+                } else {
+                    fallback::race(direct, tunnelled).await
+                }
+            }
+            None => direct.await,
+        };
+        match connected {
+            Ok(quinn) => self.register(quinn, peer).ok_or(NetError::UnknownPeer(peer)),
+            Err(reasons) => {
+                let why = if reasons.is_empty() { "it has no address".into() } else { reasons.join(", ") };
+                Err(NetError::Unreachable { node: peer, why })
+            }
+        }
+    }
+
+    /// Returns a connection to the first address that works, or why each one failed.
+    async fn connect_in_order(
+        &self,
+        client: &quinn::ClientConfig,
+        peer: NodeId,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<quinn::Connection, Vec<String>> {
         let mut reasons = Vec::new();
         let several = addresses.len() > 1;
         for address in addresses {
             match self.connect_to(client, peer, address, if several { ADDRESS_TIMEOUT } else { DIAL_TIMEOUT }).await {
-                Ok(quinn) => return self.register(quinn, peer).ok_or(NetError::UnknownPeer(peer)),
+                Ok(quinn) => return Ok(quinn),
                 Err(why) => reasons.push(format!("{address}: {why}")),
             }
         }
-        let why = if reasons.is_empty() { "it has no address".into() } else { reasons.join(", ") };
-        Err(NetError::Unreachable { node: peer, why })
+        Err(reasons)
     }
 
     async fn connect_to(

@@ -1,6 +1,7 @@
 //! The two halves of a request stream. Either keeps the connection open.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,11 +41,19 @@ pub struct SendHalf {
 #[derive(Debug)]
 pub struct RecvHalf {
     stream: quinn::RecvStream,
-    _guard: Arc<Guard>,
+    guard: Arc<Guard>,
+}
+
+impl RecvHalf {
+    /// The address from which the peer's connection comes.
+    #[must_use]
+    pub fn source(&self) -> IpAddr {
+        self.guard.0.quinn.remote_address().ip().to_canonical()
+    }
 }
 
 pub(crate) fn halves(send: quinn::SendStream, recv: quinn::RecvStream, guard: Arc<Guard>) -> (SendHalf, RecvHalf) {
-    (SendHalf { stream: send, _guard: Arc::clone(&guard) }, RecvHalf { stream: recv, _guard: guard })
+    (SendHalf { stream: send, _guard: Arc::clone(&guard) }, RecvHalf { stream: recv, guard })
 }
 
 impl AsyncWrite for SendHalf {

@@ -408,6 +408,11 @@ async fn attempt(address: SocketAddr, token: &JoinToken, me: &NodeKeys, request:
         SocketAddr::V4(_) => SocketAddr::from(([0; 4], 0)),
         SocketAddr::V6(_) => SocketAddr::from(([0; 16], 0)),
     };
+    // Connecting a UDP socket sends nothing: it only asks the kernel for the route.
+    if let Err(error) = std::net::UdpSocket::bind(local).and_then(|socket| socket.connect(address)) {
+        let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+        return Err(Failure::Unreachable(format!("this host has no {family} route to it: {}", error.kind())));
+    }
     let (refusals, mut refused) = broadcast::channel(16);
     let socket = Socket::bind(local, Arc::new(Refusals(refusals))).map_err(|e| NetError::bind(local, e))?;
     let tasks = socket.spawn();

@@ -13,6 +13,7 @@ use tokio::sync::{broadcast, mpsc};
 
 use crate::beacon::Beacons;
 use crate::book::Book;
+use crate::dial_back::AwaitedDialBack;
 use crate::event::NetEvent;
 use crate::limits::{Limiter, Rate};
 use crate::seal::{SealError, Sealer};
@@ -140,6 +141,7 @@ pub(crate) struct Packets {
     sealer: Mutex<Sealer>,
     pub(crate) beacons: Beacons,
     beacon_limit: Limiter,
+    pub(crate) dial_back: AwaitedDialBack,
     book: Arc<Book>,
     events: mpsc::Sender<NetEvent>,
     refusals: broadcast::Sender<SocketAddr>,
@@ -155,6 +157,7 @@ impl Packets {
             sealer: Mutex::new(sealer),
             beacons,
             beacon_limit: Limiter::new(BEACONS, Instant::now()),
+            dial_back: AwaitedDialBack::default(),
             book,
             events,
             refusals,
@@ -190,11 +193,16 @@ impl PacketHandler for Packets {
         match opened {
             Ok(opened) => {
                 self.counters.received.fetch_add(1, Ordering::Relaxed);
-                if opened.newest {
+                let is_empty = opened.bytes.is_empty();
+                let is_tunnelled = self.book.fallbacks.record_received(opened.from, from, is_empty);
+                if opened.newest && !is_tunnelled {
                     self.book.record_packet(opened.from, from);
                 }
-                self.emit(NetEvent::Packet { from: opened.from, bytes: opened.bytes });
+                if !is_empty {
+                    self.emit(NetEvent::Packet { from: opened.from, bytes: opened.bytes });
+                }
             }
+            Err(SealError::UnknownPeer) if self.dial_back.receive(bytes) => {}
             Err(why) => {
                 self.counters.unopened.fetch_add(1, Ordering::Relaxed);
                 match why {
@@ -218,7 +226,7 @@ impl PacketHandler for Packets {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
         // The send fails if no dial is waiting, which is fine.
         let _nobody = self.refusals.send(to);
-        for node in self.book.record_refusal(to) {
+        for node in self.book.fallbacks.attribute_refusal(to, self.book.record_refusal(to)) {
             self.emit(NetEvent::Refused { node });
         }
     }

@@ -84,9 +84,11 @@ impl Inner {
             conn.quinn.close_reason().is_none() && conn.requests.load(Ordering::Relaxed) < max_streams as usize
         };
         if let Some(conn) = connections.iter().filter_map(Weak::upgrade).find(has_room) {
+            self.yield_if_apart(&conn);
             return Ok(Guard::new(&conn));
         }
         let conn = self.connect(peer, config).await?;
+        self.yield_if_apart(&conn);
         connections.push(Arc::downgrade(&conn));
         Ok(Guard::new(&conn))
     }

@@ -249,6 +249,7 @@ async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, 
             CloseReason::Refused.close(&conn.quinn, "this node was forgotten and must be admitted again first");
         }
         Head::Request(header) => {
+            inner.yield_if_apart(&conn);
             let (send, recv) = halves(send, recv, Guard::new(&conn));
             inner.emit(NetEvent::Request { peer: conn.peer, header, send, recv }).await;
         }

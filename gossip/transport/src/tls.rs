@@ -31,6 +31,7 @@ use sha2::{Digest as _, Sha256};
 use crate::anchor::{Anchor, provider};
 use crate::authority::Credentials;
 use crate::book::{Book, PeerStatus};
+use crate::congestion;
 use crate::error::NetError;
 use crate::keys::{NodeKeys, certificate_key};
 
@@ -246,6 +247,7 @@ fn transport(stream_window: u32, connection_window: u32) -> Arc<TransportConfig>
         .receive_window(VarInt::from_u32(connection_window))
         .send_window(u64::from(CONNECTION_WINDOW))
         .initial_rtt(Duration::from_millis(100))
+        .congestion_controller_factory(Arc::new(congestion::Factory))
         .initial_mtu(1_200)
         .mtu_discovery_config(None)
         .keep_alive_interval(Some(KEEP_ALIVE))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::contract::AddressReport;
 use dunlin_drivers::{Drivers, Publisher, listen_address};
-use dunlin_gossip::model::HostAddresses;
+use dunlin_gossip::model::{HostAddresses, is_public};
 use dunlin_host::changes::NetworkChanges;
 use dunlin_transport::Net;
 use tokio::time::sleep;
@@ -43,6 +43,16 @@ fn publisher<'a>(settings: &Settings, at: IpAddr, host: &'a BTreeSet<IpAddr>) ->
     let own = [Some(at), settings.second_address].into_iter().flatten();
     let own = own.map(|ip| listen_address(ip, settings.bind.ip())).collect();
     Publisher { setting: settings.publish_on, own, host }
+}
+
+/// The addresses of the agent's port for the header of a node at `at`. A public host adds its other IP family, for the
+/// peers that have only that one.
+pub(crate) fn list_own(settings: &Settings, at: SocketAddr) -> Vec<SocketAddr> {
+    let mut own = vec![at];
+    if is_public(at.ip()) {
+        own.extend(settings.find_other_family(at));
+    }
+    own
 }
 
 /// The host's addresses for the first header of a node at `at`.

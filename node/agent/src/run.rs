@@ -49,6 +49,7 @@ use crate::identity::{lan, seeds};
 use crate::images::ImageStore;
 use crate::keyring::Keyring;
 use crate::network::{Network, Report};
+use crate::public_zone::ZoneKeeper;
 use crate::registries::Logins;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
@@ -98,6 +99,7 @@ pub(crate) struct Agent {
     pub(crate) images: Arc<ImageStore>,
     pub(crate) names: NameServer,
     pub(crate) network: Network,
+    pub(crate) zone_keeper: ZoneKeeper,
     pub(crate) events: EventLog,
     pub(crate) counters: Counters,
     pub(crate) upgrader: Arc<Upgrader>,
@@ -158,6 +160,7 @@ impl Agent {
             images,
             names,
             network,
+            zone_keeper: ZoneKeeper::new(),
             events: EventLog::new(me),
             counters: Counters::new(clock::wall()),
             upgrader,
@@ -181,6 +184,7 @@ impl Agent {
         agent.node.keep_journal();
         agent.refresh_logins();
         agent.flush_outputs();
+        agent.update_public_zone(clock::now());
         agent.names.publish(agent.node.has_come_up());
         agent
     }
@@ -205,7 +209,12 @@ impl Agent {
             if self.is_departing && self.node.is_ready_to_stop() {
                 return End::Stopped;
             }
-            let deadlines = [self.node.next_deadline(), self.names.next(), self.network.next_deadline(&self.node)];
+            let deadlines = [
+                self.node.next_deadline(),
+                self.names.next(),
+                self.network.next_deadline(&self.node),
+                self.zone_keeper.next_deadline(),
+            ];
             let deadline =
                 deadlines.into_iter().flatten().chain(self.changes.next_deadline(&self.node, &self.events)).min();
             let wake = sources.next(signals, deadline, self.certs.pause()).await;
@@ -225,10 +234,12 @@ impl Agent {
             if self.is_poisoned() {
                 continue;
             }
+            self.update_public_zone(began);
             // Set the map before publishing names. With a zone and no map, DNS would give containers host addresses.
             if let Some(map) = self.network.publish(&self.node, &self.keyring) {
                 self.names.set_network(map);
             }
+            self.network.update_locations(self.node.view(), &self.net, began);
             self.names.publish(self.node.has_come_up());
             self.names.measure(began, || self.net.quic_stats().rtt);
             self.changes.run(&mut self.node, &self.events);
@@ -483,7 +494,8 @@ impl Agent {
             GossipOutput::Dial { peer } => self.net.dial(peer),
             GossipOutput::Hangup { link, reason } => self.net.hangup(link, reason),
             GossipOutput::Persist { seq, ops } => self.disk.persist(seq, ops),
-            GossipOutput::Event(GossipEvent::Peer(change)) => {
+            GossipOutput::Event(GossipEvent::Peer(mut change)) => {
+                self.keep_own_family(&mut change);
                 self.net.update_peer(&change);
                 let gossip = self.node.gossip();
                 self.counters.retain_members(|node| gossip.member_state(node).is_some());

@@ -71,6 +71,8 @@ pub struct Settings {
     pub name: Option<NodeName>,
     /// The listen address for other nodes.
     pub bind: SocketAddr,
+    /// The listen address of the API over TLS.
+    pub api_bind: IpAddr,
     /// The address at which other nodes reach this one, if it differs from `bind`.
     pub advertise: Option<SocketAddr>,
     /// The DNS listen addresses. If empty: [`DNS`], plus port 53 of the node's address if that is available.
@@ -129,8 +131,21 @@ impl Settings {
         if let Some(advertised) = self.advertise {
             return advertised;
         }
-        let ip: IpAddr = if bound.ip().is_unspecified() { dunlin_host::own_address(seed) } else { bound.ip() };
+        if !bound.ip().is_unspecified() {
+            return SocketAddr::new(bound.ip(), bound.port());
+        }
+        let ip = if seed.is_some() { dunlin_host::own_address(seed) } else { dunlin_host::default_address() };
         SocketAddr::new(ip, bound.port())
+    }
+
+    /// The public address of the agent's port in the IP family that `at` is not of. A node has one only if it listens
+    /// on both families, and its operator has not chosen its address.
+    #[must_use]
+    pub fn find_other_family(&self, at: SocketAddr) -> Option<SocketAddr> {
+        if self.advertise.is_some() || !self.bind.is_ipv6() || !self.bind.ip().is_unspecified() {
+            return None;
+        }
+        dunlin_host::public_address_in_other_family(at.ip()).map(|ip| SocketAddr::new(ip, at.port()))
     }
 }
 
@@ -145,6 +160,7 @@ impl Settings {
             token_file: None,
             name: NodeName::new("test").ok(),
             bind: SocketAddr::new(DNS.ip(), 0),
+            api_bind: DNS.ip(),
             advertise: None,
             dns: Vec::new(),
             dns_allow: Vec::new(),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use dunlin_core::Node;
 use dunlin_core::contract::{CurrentRecord, DriverEvent, NodeConfig, NodeEvent, Outputs};
+use dunlin_core::exposure::ExposureTracker;
 use dunlin_drivers::resolvers::Resolvers;
 use dunlin_drivers::{Drivers, DriversConfig};
 use dunlin_gossip::contract::Boot;
@@ -218,9 +219,13 @@ async fn agent(
     let backups = tokio::spawn(agent.backups().maintain());
     let usage = tokio::spawn(crate::usage::measure(&agent, settings.data_dir.clone()));
     let faults = tokio::spawn(crate::faults::publish(&agent));
+    let exposure = tokio::spawn(crate::exposure::learn(&agent, at.ip()));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
-    let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
+    let wait = seeds::first_wait(agent.node.gossip(), &agent.net);
+    let search =
+        seeds::search(settings.join.clone(), agent.me, at.ip(), wait, handle, agent.net.clone(), seeds::resolve);
+    let seeds = tokio::spawn(search);
     tokio::spawn(past.standing.record_machine(settings.data_dir.clone(), at.ip()));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
     let (end, next) = tokio::select! {
@@ -241,6 +246,7 @@ async fn agent(
         task.abort();
     }
     faults.abort();
+    exposure.abort();
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere, past.standing).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.
@@ -461,7 +467,7 @@ fn first_header(
     let me = membership.keys.id();
     let name = settings.name.clone().or_else(|| own_name(records, me)).unwrap_or_else(dunlin_host::name);
     NodeHeader {
-        addresses: vec![at],
+        addresses: addresses::list_own(settings, at),
         service_address: at.ip(),
         labels: settings.labels.clone().into(),
         allocatable: settings.allocatable,
@@ -478,7 +484,9 @@ fn first_header(
         can_notify: true,
         can_leave_caches: true,
         can_forward_ports: true,
+        knows_sites: true,
         agent_faults: drivers.faults().list_lasting(),
+        exposure: ExposureTracker::restore(own_header(records, me).as_ref(), at.ip()),
         ..NodeHeader::named(name)
     }
 }

@@ -1,6 +1,6 @@
-//! Floating addresses.
+//! Floating addresses and public names.
 
-pub use dunlin_core::query::{AddressPortRow, AddressRow};
+pub use dunlin_core::query::{AddressPortRow, AddressRow, PublicZoneRow, ZoneRecordRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,18 @@ routes! {
         /// Remove it even if the ports of a service name it.
         force: bool,
     } -> WrittenBody, Write("dunlin address ls"), Admins;
+
+    /// The public zone and the name with a hook, with their entries and the records that they need
+    GET "/v1/public-zones" ListPublicZones -> Vec<PublicZoneRow>, Read, ReadersOfAll;
+
+    /// Add a public name that follows the healthy entries, or replace its hook
+    POST "/v1/public-zones" AddPublicZone(PublicZoneBody) -> WrittenBody, Write("dunlin address ls"), Admins;
+
+    /// Remove a public name
+    DELETE "/v1/public-zones/{id}" RemovePublicZone {
+        /// The name.
+        id: String,
+    } -> WrittenBody, Write("dunlin address ls"), Admins;
 }
 
 /// `POST /v1/addresses`.
@@ -37,4 +49,23 @@ pub struct AddressBody {
     /// Constraints that the owner must meet, written as in a Compose file.
     #[serde(default)]
     pub constraints: Vec<String>,
+}
+
+/// `POST /v1/public-zones`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PublicZoneBody {
+    /// The name, such as `in.example.com`.
+    pub name: String,
+    /// The absolute path of a program that updates the name at a DNS provider. Without one, the entries answer for it.
+    #[serde(default)]
+    pub hook: Option<String>,
+}
+
+impl PublicZoneBody {
+    /// The body for a name, with or without a hook.
+    #[must_use]
+    pub fn new(name: &str, hook: Option<String>) -> Self {
+        Self { name: name.to_owned(), hook }
+    }
 }

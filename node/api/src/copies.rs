@@ -58,7 +58,8 @@ pub struct ProtectionBody {
     /// The volume's name, or the folder's path. Without it, the level is that of the cluster.
     #[serde(default)]
     pub volume: Option<String>,
-    /// The standby's name, id or id prefix. Without it, each home chooses a node in its LAN.
+    /// The standby's name, id or id prefix, or several with commas between them. Without it, each home chooses a node,
+    /// also at another site.
     #[serde(default)]
     pub standby: Option<String>,
 }

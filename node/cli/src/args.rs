@@ -42,7 +42,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 pub(crate) use access::{Access, Audit, Login, User, UserAdd};
-pub(crate) use address::{Address, AddressAdd};
+pub(crate) use address::{Address, AddressAdd, AddressOrName};
 pub(crate) use agent::Agent;
 pub(crate) use backup::{Backup, BackupAccess, BackupAdd, BackupRestore};
 use clap::{Args, Parser, Subcommand};
@@ -322,7 +322,7 @@ pub(crate) enum Command {
     /// Manage the cluster's logins to private image registries
     #[command(subcommand)]
     Registry(Registry),
-    /// Manage floating addresses: addresses that a live node always holds
+    /// Manage floating addresses and public names, which outlast a dead node
     #[command(subcommand)]
     Address(Address),
     /// Show the host names that lead to services, and their requests

@@ -118,7 +118,9 @@ impl Subject {
             // The later settings win. The other registers are written once.
             DesiredKind::Access | DesiredKind::User | DesiredKind::Audit => None,
             // The later write wins.
-            DesiredKind::FloatingAddress | DesiredKind::Protection | DesiredKind::OldData => None,
+            DesiredKind::FloatingAddress | DesiredKind::PublicZone | DesiredKind::Protection | DesiredKind::OldData => {
+                None
+            }
             // The service's own register decides whether it runs.
             DesiredKind::Stopped => None,
             // Both writes have deployed the revision, so either is true.

@@ -73,7 +73,7 @@ impl Touched {
         use DesiredKind::*;
         match DesiredKind::of(id) {
             Some(Finish | Failure | Incident | Secret | Provenance | User | Audit | HostName | Update) => return,
-            Some(Voters | FloatingAddress) => {
+            Some(Voters | FloatingAddress | PublicZone) => {
                 self.everything = true;
                 return;
             }

@@ -72,6 +72,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(SiteCertificate | CertificateOrder) => format!("certificate {key}"),
         Some(Incident) => format!("incident {key}"),
         Some(FloatingAddress) => format!("floating address {key}"),
+        Some(PublicZone) => "the public zone".to_string(),
         Some(DataMove) => format!("move {}", hex(&id.key)),
         Some(DataGroup) => format!("group of data {}", hex(&id.key)),
         Some(Succession) => format!("failover of group {}", hex(&id.key)),

@@ -19,7 +19,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
-use dunlin_gossip::model::{NodeName, Platform, Resources};
+use dunlin_gossip::model::{NodeName, Platform, Resources, is_public};
 
 /// The memory that is assumed if the kernel does not report it.
 const UNKNOWN_MEMORY: u64 = 1 << 30;
@@ -30,6 +30,8 @@ const INTERNET: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
 ];
+/// The address that the NAT interfaces of VirtualBox and QEMU give to every guest. No other guest reaches it.
+const GUEST_NAT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 
 /// The CPU and memory that this process's cgroup and CPU affinity allow, at most the machine's.
 #[must_use]
@@ -202,13 +204,37 @@ pub const fn is_link_local(ip: IpAddr) -> bool {
 /// The source address of the route to `towards`, or of the default route; loopback on a host without a network.
 #[must_use]
 pub fn own_address(towards: Option<SocketAddr>) -> IpAddr {
+    first_source(towards, find_route_source)
+}
+
+fn find_route_source(target: SocketAddr) -> Option<IpAddr> {
     // Connecting a UDP socket sends nothing: it only asks the kernel for the route.
-    first_source(towards, |target| {
-        let socket = UdpSocket::bind((wildcard_of(target.ip()), 0)).ok()?;
-        socket.connect(target).ok()?;
-        // The route to a floating address that this host holds has that address as its source.
-        socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified() && !floating::held().contains(ip))
-    })
+    let socket = UdpSocket::bind((wildcard_of(target.ip()), 0)).ok()?;
+    socket.connect(target).ok()?;
+    // The route to a floating address that this host holds has that address as its source.
+    socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified() && !floating::held().contains(ip))
+}
+
+/// The address of a node that has no seed: the source of the default route, unless no other host can reach that.
+#[must_use]
+pub fn default_address() -> IpAddr {
+    avoid_guest_nat(own_address(None), &interfaces())
+}
+
+/// Replaces [`GUEST_NAT`] by the address of another network card, if there is one.
+fn avoid_guest_nat(address: IpAddr, interfaces: &[(String, IpAddr)]) -> IpAddr {
+    if address != GUEST_NAT {
+        return address;
+    }
+    let cards = interfaces.iter().filter(|(name, _)| name.starts_with("eth") || name.starts_with("en"));
+    cards.map(|(_, ip)| *ip).find(|ip| ip.is_ipv4() && *ip != GUEST_NAT && !is_link_local(*ip)).unwrap_or(address)
+}
+
+/// The source of the default route in the IP family that `own` is not of, if that address is public.
+#[must_use]
+pub fn public_address_in_other_family(own: IpAddr) -> Option<IpAddr> {
+    let target = INTERNET.into_iter().find(|target| target.is_ipv4() != own.is_ipv4())?;
+    find_route_source(target).filter(|source| is_public(*source))
 }
 
 /// The source address of the first route that exists: to `towards`, the IPv4 default, then the IPv6 default.
@@ -224,10 +250,18 @@ pub fn wildcard_of(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// The default listen address. It is the IPv6 wildcard, which takes IPv4 too, if the node advertises an IPv6 address,
-/// a seed is one, or the host has only IPv6. Otherwise it is the IPv4 wildcard.
+/// The default address of the agent's port: the IPv6 wildcard, which takes IPv4 too, unless the kernel has no IPv6.
 #[must_use]
-pub fn default_bind(advertise: Option<SocketAddr>, seeds: &[String]) -> IpAddr {
+pub fn default_bind() -> IpAddr {
+    let both = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+    if has_address(both) { both } else { Ipv4Addr::UNSPECIFIED.into() }
+}
+
+/// The default address of the API over TLS. It is the IPv6 wildcard, which takes IPv4 too, if the node advertises an
+/// IPv6 address, a seed is one, or the host has only IPv6. Otherwise it is the IPv4 wildcard, because no NAT would
+/// shield the API at an IPv6 address.
+#[must_use]
+pub fn default_api_bind(advertise: Option<SocketAddr>, seeds: &[String]) -> IpAddr {
     let seeds = seeds.iter().filter_map(|seed| seed.parse().ok());
     let ipv6 = advertise.into_iter().chain(seeds).find(SocketAddr::is_ipv6);
     wildcard_of(ipv6.map_or_else(|| own_address(None), |address| address.ip()))
@@ -301,10 +335,21 @@ mod tests {
     }
 
     #[test]
-    fn agent_listens_on_ipv6_if_it_advertises_or_joins_an_ipv6_address() {
+    fn api_listens_on_ipv6_if_the_node_advertises_or_joins_an_ipv6_address() {
         let address = "[fd79::1]:7400";
-        assert_eq!(default_bind(address.parse().ok(), &[]), Ipv6Addr::UNSPECIFIED);
-        assert_eq!(default_bind(None, &["oslo:7400".to_owned(), address.to_owned()]), Ipv6Addr::UNSPECIFIED);
+        assert_eq!(default_api_bind(address.parse().ok(), &[]), Ipv6Addr::UNSPECIFIED);
+        assert_eq!(default_api_bind(None, &["oslo:7400".to_owned(), address.to_owned()]), Ipv6Addr::UNSPECIFIED);
+    }
+
+    #[test]
+    fn guest_with_a_nat_interface_is_reached_at_its_second_card() {
+        let second = IpAddr::from([192, 168, 56, 11]);
+        let interfaces = [("docker0", IpAddr::from([172, 17, 0, 1])), ("eth0", GUEST_NAT), ("eth1", second)];
+        let interfaces = interfaces.map(|(name, address)| (name.to_owned(), address));
+        assert_eq!(avoid_guest_nat(GUEST_NAT, &interfaces), second);
+        assert_eq!(avoid_guest_nat(GUEST_NAT, &interfaces[..2]), GUEST_NAT);
+        let other = IpAddr::from([10, 0, 2, 16]);
+        assert_eq!(avoid_guest_nat(other, &interfaces), other);
     }
 
     #[test]

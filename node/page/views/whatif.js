@@ -1,10 +1,10 @@
-// The loss of a node or a zone as a picture of before and after. The agent predicts it, as for `dunlin whatif`.
+// The loss of a node, zone or uplink as a picture of before and after. The agent predicts it, as for `dunlin whatif`.
 
 import { poll } from '../api.js';
 import { countReplicas, findRow, rows } from '../cluster.js';
 import { h } from '../dom.js';
 import { bytes, capitalize, count, cpus } from '../format.js';
-import { badge, facts, heading, joined, nodeLink, note, paginate, rowLink, section, table } from '../widgets.js';
+import { badge, facts, heading, joined, link, nodeLink, note, paginate, rowLink, section, table } from '../widgets.js';
 import { isGone, nodeMap } from './node_map.js';
 
 /** A prediction copies the agent's whole view, so it is repeated rarely. */
@@ -60,6 +60,7 @@ const describeUrl = ({ url, instead }) => (instead ? `${url} (then at ${instead}
 function describeData({ volumes, action, home, other, why, without, is_behind: isBehind, copy }) {
   if (action === 'unprotect') return `Stays on ${home}, and loses its standby ${other}`;
   if (action === 'stop') return `Its services stop, because ${home} reaches too few nodes`;
+  if (action === 'cut-off') return `Stays on ${home}, where only its own site reaches it`;
   if (action === 'lose') return capitalize(why || 'there is no other copy');
   const figures = copy
     ? `has a copy of ${bytes(copy.bytes)} that lacks up to ${Math.ceil(copy.behind_ms / 1000)} s of writes`
@@ -75,6 +76,7 @@ function describeData({ volumes, action, home, other, why, without, is_behind: i
 function dataBadge({ action, copy, why }) {
   if (action === 'take-over') return badge(why ? 'warn' : 'ok', 'taken over');
   if (action === 'stop') return badge('bad', 'stopped');
+  if (action === 'cut-off') return badge('warn', 'cut off');
   if (action === 'promote') return badge(copy && !why ? 'ok' : 'warn', 'copied');
   return action === 'unprotect' ? badge('warn', 'one copy') : badge('bad', 'lost');
 }
@@ -98,9 +100,12 @@ const APPLICATION_COLUMNS = [
   ['Details', describeSurvival, 'wrapped prose'],
 ];
 
+const uplinkLink = (site) => link('whatif', { lose: `uplink=${site}` }, `uplink ${site}`);
+const listLosses = ({ nodes, uplinks = [] }) => joined([...nodes.map(nodeLink), ...uplinks.map(uplinkLink)]);
+
 const RISK_COLUMNS = [
   ['Application', ({ stack }) => stack, 'name'],
-  ['Without', ({ nodes }) => [h('span.narrow.muted', 'without '), joined(nodes.map(nodeLink))], 'wrapped'],
+  ['Without', (risk) => [h('span.narrow.muted', 'without '), listLosses(risk)], 'wrapped'],
   ['Why, and the remedy', describeRisk, 'wrapped prose'],
 ];
 
@@ -124,7 +129,7 @@ export function whatIfView({ lose = '' }) {
     title,
     h('p.lead', outcome(result)),
     facts([
-      ['Nodes lost', listNames(result.gone)],
+      [label === 'uplink' ? 'Nodes cut off' : 'Nodes lost', listNames(result.gone)],
       ['Unreachable meanwhile', listNames(result.names_empty)],
       ['Addresses that move', listNames(addresses.map(describeAddress))],
       ['URLs that pause', listNames(urls.filter(({ returns }) => returns).map(describeUrl))],

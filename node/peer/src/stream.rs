@@ -1,6 +1,7 @@
 //! The stream of one request: its status byte, and JSON on it.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
@@ -87,6 +88,12 @@ impl Incoming {
     /// Wraps the stream of a [`NetEvent::Request`](dunlin_transport::NetEvent::Request).
     pub fn new(peer: NodeId, send: SendHalf, recv: RecvHalf) -> Self {
         Self { peer, send, recv }
+    }
+
+    /// The address from which the request came.
+    #[must_use]
+    pub fn source(&self) -> IpAddr {
+        self.recv.source()
     }
 
     /// Accepts the request.

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{PlacementRules, ServiceKey, Slot};
 use preference::Preferences;
 
 use super::filter::{Candidate, Misfit};
+use super::mix::WorkloadMix;
 
 /// A service with a required anti-affinity, and the label that defines the rule's domains.
 type AntiAffinityRule = (ServiceKey, Option<String>);
@@ -137,6 +138,7 @@ impl<'a> AffinityState<'a> {
         own: &ServiceKey,
         avoided_by: &'a [AntiAffinityRule],
         nodes: &[Candidate<'_>],
+        mix: &WorkloadMix,
         suits: impl Fn(usize) -> bool,
     ) -> Self {
         let hard = placing.affinities.iter().filter(|affinity| affinity.weight.is_none());
@@ -173,7 +175,7 @@ impl<'a> AffinityState<'a> {
             totals: totals.collect_map(),
             values: values.collect_map(),
             counts: wanted.into_iter().map(count).collect(),
-            preferences: Preferences::new(placing, own, nodes),
+            preferences: Preferences::new(placing, own, nodes, mix),
         }
     }
 

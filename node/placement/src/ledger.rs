@@ -312,7 +312,7 @@ impl<'a> PlanLedger<'a> {
         let own = &waiting.replica.service;
         let suits = |index| self.eligible_sets.get(eligible).is_some_and(|set| set.suits(index));
         let avoided_by = self.input.mix.avoided.against(own);
-        let mut rules = AffinityState::new(placing, own, avoided_by, self.input.nodes, suits);
+        let mut rules = AffinityState::new(placing, own, avoided_by, self.input.nodes, self.input.mix, suits);
         let mut about: Vec<ServiceKey> = placing.affinities.iter().map(|a| a.target(&own.stack)).collect();
         about.extend(avoided_by.iter().map(|(service, _)| service.clone()));
         about.push(own.clone());

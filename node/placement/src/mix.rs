@@ -8,6 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DeviceRequest, ExtraCapacity, ServiceSpec};
@@ -31,6 +32,7 @@ pub struct WorkloadMix {
     classes: Vec<RequestClass>,
     pub(super) avoided: AntiAffinities,
     pub(super) homes: Homes,
+    pub(super) default_zones: BTreeMap<NodeId, IpAddr>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +43,12 @@ struct RequestClass {
 }
 
 /// A mix without device requests, anti-affinities or volume homes.
-pub(super) static NONE: WorkloadMix =
-    WorkloadMix { classes: Vec::new(), avoided: AntiAffinities::NONE, homes: Homes::NONE };
+pub(super) static NONE: WorkloadMix = WorkloadMix {
+    classes: Vec::new(),
+    avoided: AntiAffinities::NONE,
+    homes: Homes::NONE,
+    default_zones: BTreeMap::new(),
+};
 
 impl WorkloadMix {
     /// Builds the mix from specifications and the number of replicas of each.
@@ -78,6 +84,12 @@ impl WorkloadMix {
     #[must_use]
     pub fn with_homes(self, homes: Homes) -> Self {
         Self { homes, ..self }
+    }
+
+    /// Sets the sites that soft rules about the label `zone` use for the nodes that lack it.
+    #[must_use]
+    pub fn with_default_zones(self, default_zones: BTreeMap<NodeId, IpAddr>) -> Self {
+        Self { default_zones, ..self }
     }
 
     /// The node on which a replica should make its new folders, if it has any.

@@ -87,6 +87,10 @@ pub(super) fn check(world: &mut World) {
 fn fault(world: &World, all: &[Published], host: &Host, open: &OpenPort) -> Option<String> {
     let no = host.no;
     let OpenPort { port, service, .. } = open;
+    // The HTTP proxy is not simulated, and its ports belong to no service of the scenario.
+    if open.is_http_proxy {
+        return None;
+    }
     let Some(published) = all.iter().find(|it| it.service == *service && it.port == *port) else {
         return Some(format!("host {no} opens {port} for {service}, which does not publish it"));
     };
@@ -150,7 +154,13 @@ fn gap(world: &World, host: &Host, rivals: &[Published]) -> Option<String> {
         return None;
     }
     let network = world.scenario.service_network.as_ref()?;
-    let lan = || world.hosts.iter().filter(|other| network.lan_of(other.no) == network.lan_of(no));
+    // The scopes below `public` describe addresses that the internet does not reach.
+    if *scope != PublishScope::Public && world.net.internet.as_ref().is_some_and(|it| it.locate(no).is_entry()) {
+        return None;
+    }
+    let is_in_lan =
+        |other: &&Host| network.lan_of(other.no) == network.lan_of(no) && !world.net.are_apart(no, other.no);
+    let lan = || world.hosts.iter().filter(is_in_lan);
     let open = rules(host)?.plan.ingress.find(host.address, *port);
     let is_near = local.is_some() || *scope != PublishScope::Subnet;
     let Some(open) = open else {

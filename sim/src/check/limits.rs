@@ -76,6 +76,7 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
         ("remains", remains, limits.remains),
         ("left-out", left_out, limits.left_out),
         ("early-signals", figures.early_signals, limits.early_signals),
+        ("unsafe-losses", figures.unsafe_losses, limits.unsafe_losses),
         ("resizes", world.loads.values().map(|it| it.count_hourly_resizes()).max().unwrap_or(0), limits.resizes),
     ];
     let times = [

@@ -17,6 +17,7 @@ pub(crate) mod p12_data;
 pub(crate) mod p13_failover;
 pub(crate) mod p14_restore;
 pub(crate) mod p15_rollback;
+pub(crate) mod p16_visitors;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;
@@ -196,6 +197,7 @@ impl World {
         service_network::check(self);
         cluster_ports::check(self);
         floating::check(self);
+        p16_visitors::check(self);
         let busy = self.checks.membership_since.is_some() || self.checks.state_since.is_some();
         let pause = if busy { BUSY_PAUSE } else { 500 * MS };
         // While no agent runs, nothing changes before the next event.

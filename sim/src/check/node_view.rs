@@ -25,6 +25,17 @@ pub(crate) fn state_hash(node: &Node) -> u64 {
     node.gossip().state().root()
 }
 
+/// The entries with which the node answers for the public zone.
+pub(crate) fn healthy_entries(node: &Node) -> Vec<NodeId> {
+    dunlin_core::public_zone::healthy_entries(node.view())
+}
+
+/// The live nodes that have a ready replica of a service, in this node's view.
+pub(crate) fn ready_nodes(node: &Node, service: &ServiceKey) -> BTreeSet<NodeId> {
+    let view = node.view();
+    view.of_service(service).filter(|(on, _, alloc)| alloc.ready && view.is_up(*on)).map(|(on, ..)| on).collect()
+}
+
 /// The resources that the claims of node `of` reserve, in this node's view.
 pub(crate) fn reserved(node: &Node, of: NodeId) -> Resources {
     node.view().nodes().get(&of).map(|known| known.reserved().base).unwrap_or_default()

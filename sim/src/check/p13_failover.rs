@@ -7,11 +7,11 @@
 use dunlin_core::Node;
 use dunlin_core::data::failover::MAX_LOSS;
 use dunlin_core::lease::terms::LEASE;
-use dunlin_core::query::ask::{Change, suppose};
+use dunlin_core::query::ask::{Change, Supposed, suppose};
 use dunlin_gossip::model::{Arming, ProtectionLevel, VolumeName, VoterList};
 use dunlin_gossip::wire::{Kind, Record};
 
-use super::Broken;
+use super::{Broken, p16_visitors};
 use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::data::ADDED_VOLUME;
@@ -31,7 +31,7 @@ const LATE_RETURN: Nanos = 20 * SECOND;
 /// The longest time from a home's decision to arm a group until its record shows that, plus the age of a fresh cut.
 const ARMING_TIME: Nanos = 20 * SECOND;
 /// The time in which services survive the loss of a host. A standby that has just booted waits for 30 s.
-const SURVIVAL_TIME: Nanos = 50 * SECOND;
+pub(super) const SURVIVAL_TIME: Nanos = 50 * SECOND;
 
 fn report(world: &mut World, no: HostNo, topic: &str, what: &str) {
     world.violation(PROMISE, Subjects::of_hosts([no]).with_topic(topic), format!("host {no} {what}"));
@@ -96,12 +96,18 @@ pub(crate) fn check_arming(world: &mut World, no: HostNo) {
     }
 }
 
+/// The answer of `whatif` on another host about the loss of these hosts.
+pub(super) fn forecast_loss(world: &World, hosts: &[HostNo]) -> Option<Supposed> {
+    let mut others = (0..world.host_count()).filter(|other| !hosts.contains(other));
+    let node = others.find_map(|other| world.ready_node(other))?;
+    let lose = |no: &HostNo| Change::Lose(format!("node={}", world.hosts[*no as usize].id));
+    let loss: Vec<Change> = hosts.iter().map(lose).collect();
+    suppose(node.view(), &node.voters().voters, &loss).ok()
+}
+
 /// True if `whatif` on another host says that all applications survive the loss of this one.
 pub(crate) fn is_called_safe(world: &World, no: HostNo) -> bool {
-    let mut others = (0..world.host_count()).filter(|other| *other != no);
-    let Some(node) = others.find_map(|other| world.ready_node(other)) else { return false };
-    let loss = [Change::Lose(format!("node={}", world.hosts[no as usize].id))];
-    suppose(node.view(), &node.voters().voters, &loss).is_ok_and(|it| it.applications.iter().all(|it| it.survives))
+    forecast_loss(world, &[no]).is_some_and(|it| it.applications.iter().all(|it| it.survives))
 }
 
 /// Checks that all volumes are in use again after a loss that `whatif` has called safe. Runs once a second.
@@ -194,7 +200,8 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
         let state = record.filter(|record| record.home == group.home).map_or(Arming::Off, |record| record.state);
         let others = node.voters().voters.iter().filter(|voter| **voter != group.home && is_up(**voter)).count();
         let can_arm = others >= VoterList::majority(node.voters().voters.len())
-            && record.is_none_or(|record| record.takeovers.len() < 3);
+            && record.is_none_or(|record| record.takeovers.len() < 3)
+            && !p16_visitors::is_on_only_entry(world, node, id);
         let standby = group.standby.filter(|_| is_wanted && can_arm && is_up(group.home));
         if state != standby.map_or(Arming::Off, Arming::Armed) {
             return broken(format!("the failover of {group:?} is {record:?}"));

@@ -6,6 +6,7 @@ use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
 use serde::{Deserialize, Serialize};
 
 use crate::check::p6_epochs::state::Epochs;
+use crate::check::p16_visitors::PromisedLoss;
 use crate::scenario::{Scenario, Start};
 use crate::trace::causes::CauseTracker;
 use crate::trace::scope::ViolationScope;
@@ -42,6 +43,8 @@ pub(crate) struct Checks {
     /// The tracker of causes. Set only in a run that is repeated to trace its violations.
     pub(crate) tracker: Option<Box<CauseTracker>>,
     pub(crate) epochs: Epochs,
+    /// The pulled plug or cut uplink that the last step of the timeline has caused.
+    pub(super) loss: Option<PromisedLoss>,
     pub(super) quiet_from: Nanos,
     pub(super) calm_from: Nanos,
     /// When each lossy host was healed.
@@ -77,6 +80,7 @@ impl Checks {
             scopes: Vec::new(),
             tracker: None,
             epochs: Epochs::default(),
+            loss: None,
             quiet_from,
             calm_from: start + 5 * SECOND,
             healed: BTreeMap::new(),

@@ -47,6 +47,7 @@ pub(crate) struct Figures {
     pub(crate) outages: u64,
     pub(crate) drain_losses: u64,
     pub(crate) early_signals: u64,
+    pub(crate) unsafe_losses: u64,
     pub(crate) shares: u64,
     pub(crate) rate_limit_violations: u64,
     pub(crate) gaps: u64,

@@ -59,7 +59,7 @@ impl World {
     pub(super) fn choose_for_order(&self, how: &Order, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         match how {
             Order::Drain(_) | Order::Remove | Order::Taint(_) | Order::Label(_) => self.choose_busy(target, rng),
-            Order::Cordon | Order::Data(_) => self.choose(target, rng),
+            Order::Cordon | Order::AddPublicZone | Order::Data(_) => self.choose(target, rng),
             Order::Undrain | Order::Uncordon | Order::Untaint => {
                 self.among(target, self.operator.ordered.iter().copied().collect(), rng)
             }

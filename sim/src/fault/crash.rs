@@ -39,6 +39,7 @@ impl World {
         host.is_on = false;
         host.power += 1;
         self.stop_agent(no);
+        self.follow_power_change();
         let host = &mut self.hosts[no as usize];
         let processes = std::mem::take(&mut host.processes.all);
         for (alloc, Process { replica, behaviour, is_paused, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
@@ -92,6 +93,7 @@ impl World {
                 Ordering::Equal => {}
             }
         }
+        self.follow_power_change();
     }
 
     fn disk_after(&mut self, no: HostNo, disk_state: DiskState) {
@@ -225,6 +227,7 @@ impl World {
                 self.report_health(*no);
             }
         }
+        self.follow_power_change();
         self.faults.core = Some(core);
         self.count_holders();
         self.truth.forget_losses();

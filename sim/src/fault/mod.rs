@@ -9,6 +9,7 @@ mod crash;
 mod data;
 mod host;
 mod network;
+mod relay;
 pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
+use crate::check::p16_visitors;
 use crate::scenario::{Action, Crash, Cut, DiskState, HostFault, ServiceLine, Start, Step, Target};
 use crate::trace::measure::seconds;
 use crate::world::World;
@@ -51,6 +53,7 @@ impl World {
         if !turns {
             self.faults.script.push(Step { at: self.now, action: action.clone() });
         }
+        p16_visitors::record_step(self, &action);
         self.act(action, &mut rng);
     }
 

@@ -22,10 +22,16 @@ impl World {
             Cut::Swizzle { within } => self.swizzle(hosts, within, rng),
             how => {
                 self.net.cut(how, &hosts);
+                let hosts = if how == Cut::Uplink { self.list_site_hosts(&hosts) } else { hosts };
                 self.record_unreachable(&hosts, Loss::Cut);
                 self.cuts_changed();
             }
         }
+    }
+
+    /// All hosts of the sites of these hosts.
+    pub(crate) fn list_site_hosts(&self, hosts: &[HostNo]) -> Vec<HostNo> {
+        (0..self.host_count()).filter(|no| hosts.iter().any(|named| !self.net.are_apart(*named, *no))).collect()
     }
 
     /// Records for the report that these hosts are unreachable from now on.
@@ -58,6 +64,7 @@ impl World {
     /// Updates all links after a cut or a heal. A cut link closes after the idle timeout. A healed link delivers its
     /// held frames in order at the next retransmission, and frames that arrive before then queue behind them.
     pub(super) fn cuts_changed(&mut self) {
+        self.update_relay();
         self.membership_changed();
         self.state_changed();
         let Self { net, queue, now, chance, .. } = self;

@@ -30,7 +30,12 @@ impl World {
     pub(super) fn order_data(&mut self, word: &'static str, how: DataOrder, no: HostNo) {
         let Some(at) = self.next_to_ask(no + self.host_count() - 1) else { return };
         let volumes: Vec<VolumeName> = self.data.mounts.values().flatten().cloned().collect();
-        let Some(volume) = self.data.rng.pick(&volumes).cloned() else { return };
+        let Some(volume) = self.data.rng.pick(&volumes).cloned() else {
+            if how == DataOrder::PullPlug {
+                self.pull_plug(word, no);
+            }
+            return;
+        };
         let node = self.hosts[no as usize].id;
         let protect = |level, standby| Request::Protect { volume: None, level, standby };
         self.data.failover.is_asked |= how == DataOrder::FailOver;

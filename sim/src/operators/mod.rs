@@ -37,6 +37,8 @@ const MIN_ACK_WAIT: Nanos = 9 * SECOND;
 pub(crate) const RETRY_DELAY: Nanos = 11 * SECOND;
 /// The key of the taints that operators give nodes.
 const TAINT: &str = "simulated";
+/// The zone that the action `add-public-zone` adds.
+const PUBLIC_ZONE: &str = "in.example.com";
 
 impl World {
     pub(crate) fn host_count(&self) -> u32 {
@@ -144,6 +146,11 @@ impl World {
             Order::Cordon => OrderEdit::Cordon,
             Order::Uncordon => OrderEdit::Uncordon,
             Order::Data(how) => return self.order_data(word, *how, about),
+            Order::AddPublicZone => {
+                self.state_changed();
+                let request = Request::AddPublicZone { zone: PUBLIC_ZONE.to_owned(), hook: None };
+                return self.send_data_request(at, word, request);
+            }
             Order::Remove => return self.remove_node(at, about),
             Order::Taint(effect) => {
                 let taint = Taint { key: TAINT.to_owned(), value: String::new(), effect: *effect };

@@ -163,6 +163,8 @@ pub enum Order {
     Untaint,
     /// Sets a label (`disk=ssd`), overriding the labels that the agent was started with.
     Label(String),
+    /// Has the cluster's entries answer for a public zone.
+    AddPublicZone,
     /// An order about the data of the services.
     Data(DataOrder),
 }
@@ -315,6 +317,8 @@ pub enum Cut {
     HalfPairs,
     /// A firewall rejects all traffic to the hosts, although their agents are running.
     Refuse,
+    /// The sites of the hosts lose their uplinks. The hosts of one site still reach each other.
+    Uplink,
     /// This fraction of the hosts' traffic is lost, in both directions.
     Lossy(Ratio),
     /// The hosts are clogged and unclogged repeatedly.

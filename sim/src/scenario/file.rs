@@ -7,8 +7,8 @@ use super::service::SERVICES;
 use super::syntax::{Checked, Custom, Keys, List, Mapping, Syntax as _};
 use super::timeline::Timeline;
 use super::yaml::{DefinedNames, Reader, Value, document, no_files};
-use super::{InitialOrders, Limits, MAX_HOSTS, Recorded, Scenario, ServiceLine, Start, Zones};
-use super::{churn, compose, latency, limits, lists, load, node, service_network, waves, zones};
+use super::{InitialOrders, Limits, MAX_HOSTS, Recorded, Scenario, ServiceLine, ServiceNetwork, Start, Zones};
+use super::{churn, compose, latency, limits, lists, load, node, service_network, sites, waves, zones};
 use crate::world::net::Conditions;
 
 /// The largest clock drift, in parts per million.
@@ -66,6 +66,7 @@ fn syntax() -> Mapping<Scenario> {
         rebalance: 0,
         network: Conditions::default(),
         service_network: None,
+        sites: None,
         waves: None,
         services: Vec::new(),
         timeline: Vec::new(),
@@ -91,6 +92,9 @@ fn keys(scenario: &mut Scenario, defaults: &Scenario, keys: &mut Keys<'_>) {
     keys.optional("rebalance", &mut scenario.rebalance, &0, &U32);
     keys.always("network", &mut scenario.network, &latency::conditions(&defaults.network));
     keys.maybe("service-network", &mut scenario.service_network, &service_network::syntax());
+    keys.maybe("sites", &mut scenario.sites, &sites::syntax());
+    let has_addresses = scenario.service_network.as_ref().is_some_and(ServiceNetwork::assigns_addresses);
+    keys.check("sites", !has_addresses, "cannot be combined with `lans`, `public` or `floating` of `service-network`");
     keys.maybe("waves", &mut scenario.waves, &waves::SYNTAX);
     keys.always("services", &mut scenario.services, &SERVICES);
     let has_ports = scenario.services.iter().any(|line| line.port.is_some());

@@ -44,6 +44,8 @@ pub struct Limits {
     pub left_out: Option<Count>,
     /// Instances that were signalled to stop while a client could still have their address from a DNS answer.
     pub early_signals: Option<Count>,
+    /// Pulled plugs and cut uplinks that `whatif` did not call safe, in a scenario with sites.
+    pub unsafe_losses: Option<Count>,
     /// Changes of an autoscaled service's size within one hour.
     pub resizes: Option<Count>,
     /// The time for which a service had too few ready replicas for its load.
@@ -81,6 +83,7 @@ pub(super) fn syntax() -> Mapping<Limits> {
             keys.maybe("remains", &mut limits.remains, &COUNT);
             keys.maybe("left-out", &mut limits.left_out, &COUNT);
             keys.maybe("early-signals", &mut limits.early_signals, &COUNT);
+            keys.maybe("unsafe-losses", &mut limits.unsafe_losses, &COUNT);
             keys.maybe("resizes", &mut limits.resizes, &COUNT);
             keys.maybe("overload", &mut limits.overload, &TIME);
             keys.maybe("failover", &mut limits.failover, &TIME);

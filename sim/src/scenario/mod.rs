@@ -23,6 +23,7 @@ pub(crate) mod policy;
 mod schedule;
 mod service;
 mod service_network;
+mod sites;
 mod syntax;
 mod timeline;
 mod waves;
@@ -54,6 +55,8 @@ pub use service::service_text;
 pub(crate) use service::{read_service, service_line};
 pub(crate) use service_network::read_service_network;
 pub use service_network::{FloatingLine, ServiceNetwork};
+pub(crate) use sites::{Location, read_sites};
+pub use sites::{SiteKind, SiteLayout, SiteLine};
 pub use waves::WaveLine;
 pub(crate) use waves::read_waves;
 pub(crate) use zones::read_zones;
@@ -120,6 +123,9 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("failover-shaky", include_str!("../../scenarios/failover-shaky.yaml")),
     ("failover-zone", include_str!("../../scenarios/failover-zone.yaml")),
     ("failover-random", include_str!("../../scenarios/failover-random.yaml")),
+    ("rented-servers", include_str!("../../scenarios/rented-servers.yaml")),
+    ("server-and-home", include_str!("../../scenarios/server-and-home.yaml")),
+    ("two-shops", include_str!("../../scenarios/two-shops.yaml")),
     ("conflicting-writes", include_str!("../../scenarios/conflicting-writes.yaml")),
     ("tight", include_str!("../../scenarios/tight.yaml")),
     ("removal", include_str!("../../scenarios/removal.yaml")),
@@ -233,6 +239,8 @@ pub struct Scenario {
     pub network: Conditions,
     /// The service network. With `None`, no host takes part in one and all services are processes.
     pub service_network: Option<ServiceNetwork>,
+    /// The sites. With `None`, all hosts reach each other directly.
+    pub sites: Option<SiteLayout>,
     /// Deploys reach a first wave of hosts before the others. `None` means all hosts at once.
     pub waves: Option<WaveLine>,
     /// The services of the scenario's only stack.

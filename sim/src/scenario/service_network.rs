@@ -20,7 +20,7 @@ use crate::world::queue::Nanos;
 /// The maximum number of subnets in a scenario's pool. The default pool has this size.
 const MAX_SUBNETS: u32 = 4_096;
 /// The most LANs. Their ranges end below the pools.
-const MAX_LANS: u32 = 16;
+pub(super) const MAX_LANS: u32 = 16;
 
 /// The value of `service-network`. With it, all services of a scenario are containers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -133,6 +133,11 @@ impl ServiceNetwork {
     /// Formats the value as YAML that parses back to an equal value.
     pub(crate) fn text(&self) -> String {
         syntax().write(self)
+    }
+
+    /// True if it gives hosts other addresses than one each in one LAN.
+    pub(super) fn assigns_addresses(&self) -> bool {
+        self.lans > 1 || !self.public.is_empty() || !self.floating.is_empty()
     }
 
     /// The number of a host's LAN, from 0.

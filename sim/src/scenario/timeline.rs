@@ -84,6 +84,7 @@ actions! { |network|
     "no-execute": Order { how: Order::Taint(TaintEffect::NoExecute), hosts } => (hosts: TARGET);
     "untaint": Order { how: Order::Untaint, hosts } => (hosts: TARGET);
     "label": Order { how: Order::Label(set), hosts } => {hosts: TARGET, set: LABEL};
+    "add-public-zone": Order { how: Order::AddPublicZone, hosts } => (hosts: TARGET);
 
     "protect": Order { how: Order::Data(DataOrder::Protect), hosts } => (hosts: TARGET);
     "fail-over": Order { how: Order::Data(DataOrder::FailOver), hosts } => (hosts: TARGET);
@@ -131,6 +132,7 @@ actions! { |network|
     "deafen": Cut { how: Cut::Deaf, hosts } => (hosts: TARGET);
     "clog": Cut { how: Cut::Clog, hosts } => (hosts: TARGET);
     "refuse": Cut { how: Cut::Refuse, hosts } => (hosts: TARGET);
+    "cut-uplink": Cut { how: Cut::Uplink, hosts } => (hosts: TARGET);
     "lossy": Cut { how: Cut::Lossy(loss), hosts } => {hosts: TARGET, loss: PERCENT};
     "flip-flop": Cut { how: Cut::FlipFlop { on, off, times }, hosts }
         => {hosts: TARGET, on: TIME, off: TIME, times: REPEATS};

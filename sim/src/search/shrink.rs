@@ -400,6 +400,9 @@ fn without_host(scenario: &mut Scenario, gone: HostNo) -> Option<()> {
         return None;
     }
     scenario.hosts -= 1;
+    if let Some(sites) = &mut scenario.sites {
+        sites.remove_host(gone);
+    }
     for step in &mut scenario.timeline {
         let is_pairs = matches!(step.action, Action::Cut { how: Cut::Pairs | Cut::HalfPairs, .. });
         let Some(Target::Hosts(hosts)) = step.action.target() else { continue };

@@ -14,7 +14,7 @@ pub use dunlin_gossip::wire::WireVersion;
 
 use crate::scenario::{
     Action, Count, Files, Limits, Recorded, Scenario, Step, Zones, conditions_text, read_conditions, read_limits,
-    read_node, read_service, read_service_network, read_time, read_waves, read_zones, service_line, time,
+    read_node, read_service, read_service_network, read_sites, read_time, read_waves, read_zones, service_line, time,
 };
 pub use crate::scenario::{Crash, Cut, DiskState, HostFault, Order, PoisonStage, RolloutCommand, Start, Target};
 use crate::world::World;
@@ -94,6 +94,7 @@ impl Story {
             forget: None,
             rebalance: 0,
             service_network: None,
+            sites: None,
             waves: None,
             network: Conditions::default(),
             services: Vec::new(),
@@ -214,6 +215,14 @@ impl Story {
     pub fn service_network(mut self, text: &str) -> Self {
         let network = read_service_network(text);
         self.scenario.service_network = self.ok_or_record(network);
+        self
+    }
+
+    /// Puts the hosts at sites: `{list: [{kind: public, hosts: [0]}, {kind: nat}]}`.
+    #[must_use]
+    pub fn sites(mut self, text: &str) -> Self {
+        let sites = read_sites(text);
+        self.scenario.sites = self.ok_or_record(sites);
         self
     }
 
@@ -393,6 +402,9 @@ pub fn tell(scenario: &Scenario) -> String {
     scenario.services.iter().for_each(|line| say(format!("service({:?})", service_line(line))));
     if let Some(network) = &scenario.service_network {
         say(format!("service_network({:?})", network.text()));
+    }
+    if let Some(sites) = &scenario.sites {
+        say(format!("sites({:?})", sites.text()));
     }
     if let Some(waves) = &scenario.waves {
         say(format!("waves({:?})", waves.text()));

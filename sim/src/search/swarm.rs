@@ -158,6 +158,7 @@ impl Draw {
             forget: None,
             rebalance: [0, 0, 6, 60][usize::try_from(Seed(seed).split("rebalance").rng().below(4)).unwrap_or(0)],
             service_network: None,
+            sites: None,
             waves: None,
             network,
             services,

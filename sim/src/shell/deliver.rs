@@ -218,9 +218,10 @@ impl World {
             let has_key = |end: HostNo| self.hosts[end as usize].key <= seal.keys;
             // Usually no key has changed, which saves looking up the sender.
             if self.faults.keys == seal.keys || has_key(from) && has_key(to) {
+                self.hear_peer(to, from);
                 return self.feed(to, Input::Gossip(GossipInput::Packet { from: seal.by, bytes }));
             }
-        } else if !self.net.is_cut(to, from) {
+        } else if !self.net.is_cut(to, from) && !self.net.are_apart(from, to) {
             self.net.counters.refused += 1;
             let after = self.net.latency(to, from);
             self.queue.push(self.now + after, Event::Refused { to: from, about: to });
@@ -237,7 +238,9 @@ impl World {
         };
         let time = self.net.handshake(from, to);
         let after = time.unwrap_or(IDLE_TIMEOUT);
-        let reachable = !self.net.is_partitioned(from, to) && self.hosts[to as usize].is_on;
+        let host = &self.hosts[to as usize];
+        let is_silent = !host.is_on || !host.is_up() && self.net.are_apart(from, to);
+        let reachable = !self.net.is_partitioned(from, to) && !is_silent;
         let answers = reachable || self.net.is_firewalled(from, to);
         let (after, in_time) = if answers { (after, time.is_some()) } else { (IDLE_TIMEOUT, false) };
         self.queue.push(self.now + self.lag + after, Event::DialEnds { from, boot, to, in_time });
@@ -269,6 +272,8 @@ impl World {
         for end in [from, to] {
             self.hosts[end as usize].links(self.checks.last_check).insert(number);
         }
+        self.hear_peer(from, to);
+        self.hear_peer(to, from);
         let link = LinkId(number);
         self.feed(to, Input::Gossip(GossipInput::LinkUp { link, peer: dialler, inbound: true }));
         self.feed(from, Input::Gossip(GossipInput::LinkUp { link, peer: dialled, inbound: false }));
@@ -354,11 +359,13 @@ impl World {
         self.queue.push(at, Event::LinkLost { link: number, to: peer, reason });
     }
 
-    /// Closes an exited agent's links. Peers that its host reaches notice at once, and others after the idle timeout.
+    /// Closes an exited agent's links. Peers at its site that its host reaches notice at once, and others after the
+    /// idle timeout.
     pub(crate) fn drop_links(&mut self, no: HostNo) {
         for number in std::mem::take(self.hosts[no as usize].links(self.checks.last_check)) {
             let Some(peer) = self.net.links.get(number).map(|link| link.ends[1 - link.end_of(no)]) else { continue };
-            let after = if self.hosts[no as usize].is_on { self.net.latency(no, peer) } else { IDLE_TIMEOUT };
+            let is_noticed = self.hosts[no as usize].is_on && !self.net.are_apart(no, peer);
+            let after = if is_noticed { self.net.latency(no, peer) } else { IDLE_TIMEOUT };
             let Some(link) = self.net.links.get_mut(number) else { continue };
             let end = link.end_of(no);
             link.open[end] = false;

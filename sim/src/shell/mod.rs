@@ -6,6 +6,7 @@ mod backlog;
 mod backups;
 mod data;
 mod deliver;
+mod exposure;
 mod holder;
 mod initial_orders;
 pub(crate) mod join_queue;
@@ -39,6 +40,7 @@ use crate::world::data::DataWorld;
 use crate::world::disk::Image;
 use crate::world::event::Event;
 use crate::world::host::Host;
+use crate::world::internet::Internet;
 use crate::world::net::{HostNo, Net};
 use crate::world::past_records::{by_slot, roster};
 use crate::world::queue::{MS, Nanos, Queue, SECOND};
@@ -89,6 +91,9 @@ impl World {
             hosts,
             scenario,
         };
+        if let Some(layout) = &world.scenario.sites {
+            world.net.set_internet(Internet::new(layout, world.scenario.hosts));
+        }
         world.begin();
         world
     }
@@ -119,6 +124,7 @@ impl World {
                 }
             }
             Start::Joined | Start::Running => {
+                self.recall_exposures();
                 let past = start::build_past(self);
                 for host in &mut self.hosts {
                     host.disk.image = Image::with(Arc::clone(past.records()));
@@ -221,6 +227,8 @@ impl World {
             Event::DataTask { host, id } => self.step_task(host, id),
             Event::DataRound => self.data_round(),
             Event::LoadRound => self.load_round(),
+            Event::Exposed { host, boot } => self.report_exposure(host, boot),
+            Event::RelayGapEnds => self.end_relay_gap(),
             Event::Check => self.run_checks(),
         }
     }

@@ -70,6 +70,10 @@ pub(crate) enum Event {
     DataRound,
     /// The agents measure the load of services.
     LoadRound,
+    /// An agent learns how other sites see its host.
+    Exposed { host: HostNo, boot: u32 },
+    /// The hosts behind NATs have met at their new relay.
+    RelayGapEnds,
     /// The periodic checks run.
     Check,
 }
@@ -82,6 +86,7 @@ impl Event {
             | Self::Synced { host, .. }
             | Self::Report { host, .. }
             | Self::DataTask { host, .. }
+            | Self::Exposed { host, .. }
             | Self::Adopt { host, .. } => Some(*host),
             Self::Packet { to, .. }
             | Self::Refused { to, .. }
@@ -101,6 +106,7 @@ impl Event {
             | Self::Inbox
             | Self::DataRound
             | Self::LoadRound
+            | Self::RelayGapEnds
             | Self::Turn { .. }
             | Self::Check => None,
         }
@@ -139,6 +145,8 @@ impl Event {
             Self::DataTask { host, id } => (23, u64::from(*host), *id),
             Self::DataRound => (24, 0, 0),
             Self::LoadRound => (25, 0, 0),
+            Self::Exposed { host, boot } => (26, pair(*host, *boot), 0),
+            Self::RelayGapEnds => (27, 0, 0),
         };
         mix(mix(at, kind), mix(a, b))
     }

@@ -10,7 +10,7 @@ use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
-    AllocId, DriverKind, ExtraCapacity, NodeHeader, NodeName, Platform, Resources, RosterEntry,
+    AllocId, DriverKind, Exposure, ExtraCapacity, NodeHeader, NodeName, Platform, Resources, RosterEntry,
 };
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::{Instant, Wall};
@@ -76,6 +76,10 @@ pub(crate) struct Host {
     pub(crate) is_on: bool,
     pub(crate) name: NodeName,
     pub(crate) address: IpAddr,
+    /// How other sites see it, as far as its agents have learnt that.
+    pub(crate) exposure: Exposure,
+    /// The last boot that has heard a peer at another site.
+    pub(crate) exposed_boot: u32,
     pub(crate) capacity: Resources,
     /// Its labels, if the scenario lists its hosts.
     pub(crate) labels: BTreeMap<String, String>,
@@ -114,6 +118,8 @@ pub(crate) struct Host {
     can_notify: bool,
     /// True if its header says that it records updates, as after version 0.3.0.
     knows_updates: bool,
+    /// True in a scenario with sites. The headers of other scenarios keep their size.
+    knows_sites: bool,
     /// The host's drivers hang until this time.
     pub(crate) hung_until: Nanos,
     /// The host's drivers drop commands until this time.
@@ -143,6 +149,7 @@ impl Host {
         let own = seed.split("host").nth(u64::from(no));
         let [_, a, b, c] = (no + 1).to_be_bytes();
         let in_lan = scenario.service_network.as_ref().map(|network| network.address_of(no));
+        let at_site = scenario.sites.as_ref().map(|sites| sites.locate(no).address);
         let listed = scenario.node(no);
         let own_name = listed.filter(|(_, is_first)| *is_first).and_then(|(line, _)| line.name.clone());
         let line = listed.map(|(line, _)| line);
@@ -150,7 +157,9 @@ impl Host {
             no,
             id: node_id(own),
             name: node_name(no, 0, own_name.as_ref()),
-            address: IpAddr::V4(in_lan.unwrap_or_else(|| Ipv4Addr::new(10, a, b, c))),
+            address: IpAddr::V4(at_site.or(in_lan).unwrap_or_else(|| Ipv4Addr::new(10, a, b, c))),
+            exposure: Exposure::default(),
+            exposed_boot: 0,
             capacity: line.map_or(scenario.capacity, |line| line.capacity),
             labels: line.map_or_else(BTreeMap::new, |line| line.labels_in(scenario.zone_of(no))),
             supply: line.map(|line| line.supply.clone()).unwrap_or_default(),
@@ -163,6 +172,7 @@ impl Host {
             is_engine_stopped: false,
             can_notify: !scenario.load.is_empty() || scenario.has_bucket(),
             knows_updates: scenario.has_rollback(),
+            knows_sites: scenario.sites.is_some(),
             processes: Processes::default(),
             network: HostNetwork::new(scenario, no),
             rng: own.split("chance").rng(),
@@ -266,6 +276,7 @@ impl Host {
         self.id = node_id(seed.split("host").nth(u64::from(self.no)).nth(u64::from(self.reinstalls)));
         self.name = node_name(self.no, self.reinstalls, self.own_name.as_ref());
         self.disk = Disk::default();
+        self.exposure = Exposure::default();
         self.ended = None;
         self.is_admitted = false;
         self.is_removed = false;
@@ -347,6 +358,8 @@ impl Host {
                 supply: self.supply.clone(),
                 can_notify: self.can_notify,
                 can_forward_ports: self.knows_updates,
+                exposure: self.exposure,
+                knows_sites: self.knows_sites,
                 ..NodeHeader::named(self.name.clone())
             }),
             wire: self.wire,

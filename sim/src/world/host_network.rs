@@ -16,7 +16,7 @@ use dunlin_network::floating::candidates;
 use dunlin_network::{HostPlan, IngressPlan, Listener, NetworkMap};
 use ipnet::Ipv4Net;
 
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, SiteKind};
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
@@ -72,7 +72,17 @@ impl HostNetwork {
             return Self { has_engine: scenario.has_data(), ..Self::default() };
         };
         let has_listener = network.listeners.contains(&no);
-        Self { has_engine: true, ingress: network.ingress_of(no), has_listener, ..Self::default() }
+        let mut ingress = network.ingress_of(no);
+        if let Some(location) = scenario.sites.as_ref().map(|sites| sites.locate(no))
+            && let Some(interface) = ingress.as_mut().and_then(|ingress| ingress.addresses.first_mut())
+        {
+            interface.address = location.address.into();
+            // A rented server shares its subnet with no other host.
+            if location.kind == SiteKind::Public {
+                interface.prefix_len = 32;
+            }
+        }
+        Self { has_engine: true, ingress, has_listener, ..Self::default() }
     }
 
     /// Decides whether the agent that starts now takes part.

@@ -11,6 +11,7 @@ pub(crate) mod host;
 pub(crate) mod host_names;
 pub(crate) mod host_network;
 pub(crate) mod host_set;
+pub(crate) mod internet;
 pub(crate) mod join_queue;
 pub(crate) mod net;
 pub(crate) mod past;

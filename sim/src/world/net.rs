@@ -14,6 +14,7 @@ use dunlin_gossip::rng::{Ratio, Rng};
 
 use crate::scenario::latency::preset;
 use crate::scenario::{Cut, Matrix, Zones};
+use crate::world::internet::Internet;
 use crate::world::queue::{MS, Nanos, SECOND};
 
 /// A link closes after this long without a packet from the other end. This is also the timeout of a dial.
@@ -164,13 +165,15 @@ pub(crate) struct Net {
     around: Vec<NetFaults>,
     /// Pairs (sender, receiver) between which nothing passes. A two-way cut has both directions here.
     severed: BTreeSet<(HostNo, HostNo)>,
-    /// True if there is no cut or lossy host.
+    /// True if there is no cut or lossy host, and there are no sites.
     is_healed: bool,
     /// Caches `is_connected` for each host until the next cut or heal.
     connected: Vec<Option<bool>>,
     /// The zone of each host. `zones` has the latencies between them.
     zone_of: Vec<u32>,
     zones: Zones,
+    /// The network between sites, if the scenario has any.
+    pub(crate) internet: Option<Internet>,
     /// The outgoing line of each host.
     lines: Vec<Line>,
     pub(crate) links: Links,
@@ -191,11 +194,28 @@ impl Net {
             connected: vec![None; hosts],
             zone_of,
             zones,
+            internet: None,
             lines: vec![Line::default(); hosts],
             links: Links { all: vec![None] },
             counters: NetCounters::default(),
             effect_counts: BTreeMap::new(),
         }
+    }
+
+    /// Puts the hosts at sites.
+    pub(crate) fn set_internet(&mut self, internet: Internet) {
+        self.internet = Some(internet);
+        self.is_healed = false;
+    }
+
+    /// True if two hosts are at different sites. No ICMP message passes between them.
+    pub(crate) fn are_apart(&self, a: HostNo, b: HostNo) -> bool {
+        self.internet.as_ref().is_some_and(|internet| internet.are_apart(a, b))
+    }
+
+    /// Clears the cache of `is_connected`, after a change of the relay.
+    pub(crate) fn forget_connectivity(&mut self) {
+        self.connected.fill(None);
     }
 
     fn faults_of(&self, host: HostNo) -> NetFaults {
@@ -204,9 +224,24 @@ impl Net {
 
     /// True if nothing gets from `from` to `to`.
     pub(crate) fn is_cut(&self, from: HostNo, to: HostNo) -> bool {
-        if self.is_healed {
+        !self.is_healed && (self.has_fault_between(from, to) || self.lacks_relay(from, to))
+    }
+
+    /// True if packets from `from` to `to` need a relay, and none carries them.
+    fn lacks_relay(&self, from: HostNo, to: HostNo) -> bool {
+        let Some(internet) = self.internet.as_ref().filter(|internet| internet.needs_relay(from, to)) else {
             return false;
-        }
+        };
+        let is_cut_off = |relay| self.has_fault_between(from, relay) || self.has_fault_between(relay, to);
+        internet.working_relay().is_none_or(is_cut_off)
+    }
+
+    fn lacks_uplink(&self, from: HostNo, to: HostNo) -> bool {
+        self.internet.as_ref().is_some_and(|internet| internet.lacks_uplink(from, to))
+    }
+
+    /// True if a fault blocks the packets from `from` to `to`, whichever way they take.
+    fn has_fault_between(&self, from: HostNo, to: HostNo) -> bool {
         let sender = self.faults_of(from);
         let receiver = self.faults_of(to);
         sender.side != receiver.side
@@ -214,12 +249,17 @@ impl Net {
             || receiver.deaf
             || receiver.firewalled
             || self.severed.contains(&(from, to))
+            || self.lacks_uplink(from, to)
     }
 
     fn why_cut(&self, from: HostNo, to: HostNo) -> &'static str {
         let sender = self.faults_of(from);
         let receiver = self.faults_of(to);
-        if sender.side != receiver.side {
+        if self.lacks_uplink(from, to) {
+            "cut-uplink"
+        } else if !self.has_fault_between(from, to) {
+            "no-relay"
+        } else if sender.side != receiver.side {
             "partition"
         } else if receiver.firewalled {
             "refuse"
@@ -265,7 +305,7 @@ impl Net {
 
     /// True if the firewall of `to` refuses traffic, and the refusal reaches `from`.
     pub(crate) fn is_firewalled(&mut self, from: HostNo, to: HostNo) -> bool {
-        if self.is_healed {
+        if self.is_healed || self.are_apart(from, to) {
             return false;
         }
         let sender = self.faults_of(from);
@@ -314,13 +354,18 @@ impl Net {
         if how == Cut::Partition {
             self.partition(hosts);
         }
+        if how == Cut::Uplink
+            && let Some(internet) = &mut self.internet
+        {
+            internet.cut_uplinks(hosts);
+        }
         for host in hosts {
             let Some(around) = self.around.get_mut(*host as usize) else { continue };
             match how {
                 Cut::Mute => around.mute = true,
                 Cut::Deaf => around.deaf = true,
                 Cut::Clog | Cut::FlipFlop { .. } | Cut::Swizzle { .. } => (around.mute, around.deaf) = (true, true),
-                Cut::Partition | Cut::Pairs | Cut::HalfPairs => {}
+                Cut::Partition | Cut::Pairs | Cut::HalfPairs | Cut::Uplink => {}
                 Cut::Refuse => around.firewalled = true,
                 Cut::Lossy(loss) => around.loss = loss,
             }
@@ -333,10 +378,13 @@ impl Net {
         self.connected.fill(None);
         self.around.fill(NetFaults::default());
         self.severed.clear();
-        self.is_healed = true;
+        if let Some(internet) = &mut self.internet {
+            internet.mend_all_uplinks();
+        }
+        self.is_healed = self.internet.is_none();
     }
 
-    /// Ends the cuts that affect these hosts.
+    /// Ends the cuts that affect these hosts, and mends the uplinks of their sites.
     pub(crate) fn heal_around(&mut self, hosts: &[HostNo]) {
         self.connected.fill(None);
         for host in hosts {
@@ -345,10 +393,13 @@ impl Net {
             }
         }
         self.severed.retain(|(a, b)| !hosts.contains(a) && !hosts.contains(b));
+        if let Some(internet) = &mut self.internet {
+            internet.mend_uplinks(hosts);
+        }
         let nothing = |around: &NetFaults| {
             around.side == 0 && !around.mute && !around.deaf && !around.firewalled && around.loss.num == 0
         };
-        self.is_healed = self.severed.is_empty() && self.around.iter().all(nothing);
+        self.is_healed = self.internet.is_none() && self.severed.is_empty() && self.around.iter().all(nothing);
     }
 
     /// The zone of a host.
@@ -358,6 +409,14 @@ impl Net {
 
     /// How long a packet takes between two hosts.
     pub(crate) fn latency(&mut self, a: HostNo, b: HostNo) -> Nanos {
+        if let Some(internet) = self.internet.as_ref().filter(|internet| internet.are_apart(a, b)) {
+            let mut time = draw_latency(&internet.latency, &mut self.rng);
+            if internet.needs_relay(a, b) {
+                time += draw_latency(&internet.latency, &mut self.rng);
+            }
+            return time + self.jitter();
+        }
+
         let from = self.zone_of(a);
         let to = self.zone_of(b);
         let of_zones = self.zones.table(from, to);
@@ -367,15 +426,7 @@ impl Net {
         if let Some(time) = of_pair {
             return time + self.jitter();
         }
-        let Some(steps) = table.len().checked_sub(1).filter(|steps| *steps > 0) else {
-            return table.first().copied().unwrap_or(MS) + self.jitter();
-        };
-        // One random number picks both the table entry and the position between it and the next.
-        let draw = self.rng.below(steps as u64 * 1024);
-        let index = usize::try_from(draw / 1024).unwrap_or(0);
-        let low = table[index];
-        let high = table[index + 1];
-        low + (high - low) * (draw % 1024) / 1024 + self.jitter()
+        draw_latency(table, &mut self.rng) + self.jitter()
     }
 
     fn jitter(&mut self) -> Nanos {
@@ -494,6 +545,19 @@ impl Net {
         self.links.all.push(Some(Box::new(link)));
         self.links.all.len() as u64 - 1
     }
+}
+
+/// Draws a latency from a table of quantiles.
+fn draw_latency(table: &[Nanos], rng: &mut Rng) -> Nanos {
+    let Some(steps) = table.len().checked_sub(1).filter(|steps| *steps > 0) else {
+        return table.first().copied().unwrap_or(MS);
+    };
+    // One random number picks both the table entry and the position between it and the next.
+    let draw = rng.below(steps as u64 * 1024);
+    let index = usize::try_from(draw / 1024).unwrap_or(0);
+    let low = table[index];
+    let high = table[index + 1];
+    low + (high - low) * (draw % 1024) / 1024
 }
 
 #[cfg(test)]

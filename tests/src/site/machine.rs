@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::internet::Uplink;
 use super::systemd::{Init, find_engine};
 use crate::cluster::{TIMEOUT, text};
 use crate::hosts::{Container, GATEWAY, list_cgroups, output_of, thaw};
@@ -43,6 +44,7 @@ pub struct Machine {
     /// The agent's arguments. Change them before the cluster forms.
     pub agent_args: Vec<String>,
     pub(super) init: Init,
+    pub(super) uplink: Uplink,
     /// The name of the control group that holds its containers.
     pub(super) cgroup: String,
     /// A folder of the test machine with the disk and the logs.
@@ -53,7 +55,7 @@ pub struct Machine {
 
 impl Machine {
     /// Formats the disk. The machine is off.
-    pub(super) fn new(name: &str, address: Ipv4Addr, site: &Path, init: Init) -> Self {
+    pub(super) fn new(name: &str, uplink: Uplink, number: u8, site: &Path, init: Init) -> Self {
         let dir = site.join(name);
         fs::create_dir_all(dir.join("root")).expect("a folder");
         let disk = dir.join("disk");
@@ -64,7 +66,16 @@ impl Machine {
         );
         let cgroup = format!("{}-{name}", site.file_name().expect("a folder's name").display());
         let agent_args = ["--cpus", "8", "--memory", "8G"].map(str::to_owned).to_vec();
-        Self { name: name.to_owned(), address, agent_args, init, cgroup, dir, power: None }
+        Self {
+            name: name.to_owned(),
+            address: uplink.address(number),
+            agent_args,
+            init,
+            uplink,
+            cgroup,
+            dir,
+            power: None,
+        }
     }
 
     /// Boots the machine, without a network. The files in the site's folder `programs` overlay `/usr`.

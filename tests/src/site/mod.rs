@@ -9,6 +9,7 @@
 
 mod clients;
 mod daemons;
+mod internet;
 mod machine;
 mod systemd;
 
@@ -17,6 +18,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use clients::{Tally, get_over};
+pub use internet::{HOME_ROUTER, Uplink, public_address};
 pub use machine::Machine;
 pub(crate) use systemd::find_engine;
 pub use systemd::{Init, can_run_systemd};
@@ -77,6 +79,10 @@ impl Site {
     /// If a machine does not boot.
     #[must_use]
     pub fn with_init(count: u8, init: Init) -> Self {
+        Self::with_uplinks(&vec![Uplink::Home; count.into()], Uplink::Home, init)
+    }
+
+    fn with_uplinks(hosts: &[Uplink], laptop: Uplink, init: Init) -> Self {
         let root = TempDir::with_prefix("dunlin-site-").expect("a temporary directory");
         let programs = root.path().join("programs");
         let binary = programs.join("local/bin/dunlin");
@@ -85,15 +91,15 @@ impl Site {
         if fs::hard_link(fs::canonicalize(dunlin()).expect("the binary"), &binary).is_err() {
             fs::copy(dunlin(), &binary).expect("a copy of the binary");
         }
-        let boot = |name: &str, last_octet: u8, init| {
-            let [a, b, c, _] = GATEWAY.octets();
-            let mut machine = Machine::new(name, Ipv4Addr::new(a, b, c, last_octet), root.path(), init);
+        let boot = |name: &str, number: u8, uplink: Uplink, init| {
+            let mut machine = Machine::new(name, uplink, number, root.path(), init);
             machine.power_on(root.path());
             machine
         };
-        let hosts = (1..=count).map(|number| boot(&format!("h{number}"), number, init)).collect();
-        let laptop = boot("laptop", LAPTOP, Init::Script);
-        let switch = boot("switch", GATEWAY.octets()[3], Init::Script);
+        let hosts =
+            (1..).zip(hosts).map(|(number, uplink)| boot(&format!("h{number}"), number, *uplink, init)).collect();
+        let laptop = boot("laptop", LAPTOP, laptop, Init::Script);
+        let switch = boot("switch", GATEWAY.octets()[3], Uplink::Home, Init::Script);
         let site = Self { hosts, laptop, switch, root };
         // A bridge without an address takes that of a port, so a boot would outdate the other hosts' ARP caches.
         site.switch.sh("ip link add br0 up address 02:00:00:00:00:fe type bridge");
@@ -120,6 +126,10 @@ impl Site {
         let own = machine.pid();
         let link = format!("link add {port} netns {switch} type veth peer name eth0 address {mac} netns {own}");
         run_checked("ip", &link.split(' ').collect::<Vec<_>>());
+        if machine.uplink != Uplink::Home {
+            return self.route(machine);
+        }
+
         self.switch.sh(&format!("ip link set {port} up master br0"));
         let address = machine.address;
         machine.sh(&format!("ip address add {address}/24 dev eth0; ip link set eth0 up"));
@@ -140,6 +150,19 @@ impl Site {
     /// # Panics
     /// If some node does not see exactly that many engines in time.
     pub fn form_cluster_with_engines(&self, count: usize) {
+        self.start_engines(count);
+        let token = self.hosts[0].create_cluster();
+        for host in &self.hosts[1..] {
+            host.join_cluster(&self.hosts[0], &token);
+        }
+        self.wait_for_engine_count(count);
+    }
+
+    /// Starts the engines of the first `count` hosts, each with the image `busybox`.
+    ///
+    /// # Panics
+    /// If an engine does not start.
+    pub fn start_engines(&self, count: usize) {
         let busybox = dunlin_test_host::engine::busybox_tree().expect("busybox");
         std::thread::scope(|scope| {
             for host in &self.hosts[..count] {
@@ -150,11 +173,6 @@ impl Site {
                 });
             }
         });
-        let token = self.hosts[0].create_cluster();
-        for host in &self.hosts[1..] {
-            host.join_cluster(&self.hosts[0], &token);
-        }
-        self.wait_for_engine_count(count);
     }
 
     /// Imports a tar archive of a file tree as an image into every engine.
@@ -209,13 +227,15 @@ impl Site {
         SocketAddr::from((ROUTER, 80))
     }
 
-    /// Plugs a host's cable in, or pulls it at the switch. The host's own link stays up.
+    /// Plugs a host's cable in, or pulls it at the switch. In the home's LAN, the host's own link stays up.
     pub fn set_link(&self, n: usize, is_up: bool) {
-        self.switch.sh(&format!(
-            "ip link set {} {}",
-            self.hosts[n].name,
-            if is_up { "master br0" } else { "nomaster" }
-        ));
+        let host = &self.hosts[n];
+        self.switch.sh(&match (host.uplink, is_up) {
+            (Uplink::Home, true) => format!("ip link set {} master br0", host.name),
+            (Uplink::Home, false) => format!("ip link set {} nomaster", host.name),
+            (_, true) => format!("ip link set {0} up; ip route add {1} dev {0}", host.name, host.address),
+            (_, false) => format!("ip link set {} down", host.name),
+        });
     }
 
     /// Drops the packets from one host to another, in that direction only, until [`Self::heal`].

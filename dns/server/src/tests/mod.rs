@@ -9,6 +9,7 @@ mod hostile;
 mod network;
 pub(crate) mod paths;
 mod peer;
+mod public;
 mod relay;
 mod resolved;
 mod restart;

@@ -159,6 +159,7 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
         pool_listener: None,
         zone: ArcSwap::from_pointee(zone),
         network: arc_swap::ArcSwapOption::empty(),
+        public: arc_swap::ArcSwapOption::empty(),
         negatives_from: Instant::now().into(),
         allow: Network::private(),
         cookies: Cookies::new(rng),

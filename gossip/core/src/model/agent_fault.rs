@@ -41,6 +41,10 @@ impl FaultKind {
     pub const SOCKETS_CLOSED: Self = Self(14);
     /// A running container lacks its routes into the service network. The subject is its id.
     pub const CONTAINER_CUT_OFF: Self = Self(15);
+    /// The node is an entry, and does not answer for the public zone.
+    pub const ZONE_UNSERVED: Self = Self(16);
+    /// The hook of a public name fails on the node that runs it.
+    pub const ZONE_HOOK_FAILED: Self = Self(17);
 }
 
 /// One lasting fault in a node's header.

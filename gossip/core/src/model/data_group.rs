@@ -36,27 +36,50 @@ impl ProtectionLevel {
 }
 
 /// The value of a protection's register. The register of a volume overrides that of the cluster.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Protection {
     /// The level.
     pub level: ProtectionLevel,
-    /// The standby that an operator has named.
+    /// The first standby that an operator has named.
     pub standby: Option<NodeId>,
     /// Set if nobody has asked for the protection. A volume with more bytes at first is then left out.
     pub size_limit: Option<u64>,
     /// Set if this stack's Compose file asks for it.
     pub stack: Option<StackName>,
+    /// True if an operator has consented to copies on any node, also at other sites.
+    pub may_leave_site: bool,
+    /// The standbys that an operator has named after the first. A node of 0.4.0 ignores them.
+    pub more_standbys: Vec<NodeId>,
 }
 
 impl Protection {
     /// The protection with which a new cluster begins.
-    pub const OF_NEW_CLUSTER: Self =
-        Self { level: ProtectionLevel::Standby, standby: None, size_limit: Some(20_000_000_000), stack: None };
+    pub const OF_NEW_CLUSTER: Self = Self {
+        level: ProtectionLevel::Standby,
+        standby: None,
+        size_limit: Some(20_000_000_000),
+        stack: None,
+        may_leave_site: false,
+        more_standbys: Vec::new(),
+    };
 
     /// A level that an operator asks for.
     #[must_use]
     pub const fn new(level: ProtectionLevel) -> Self {
-        Self { level, standby: None, size_limit: None, stack: None }
+        Self { level, standby: None, size_limit: None, stack: None, may_leave_site: false, more_standbys: Vec::new() }
+    }
+
+    /// The level that a stack's Compose file states. A file names no standby and gives no consent, so both stay as they
+    /// were `before`.
+    #[must_use]
+    pub fn stated_by(stack: &StackName, level: ProtectionLevel, before: Option<&Self>) -> Self {
+        let kept = before.cloned().unwrap_or_else(|| Self::new(level));
+        Self { level, size_limit: None, stack: Some(stack.clone()), ..kept }
+    }
+
+    /// All standbys that an operator has named.
+    pub fn named_standbys(&self) -> impl Iterator<Item = NodeId> {
+        self.standby.into_iter().chain(self.more_standbys.iter().copied())
     }
 }
 

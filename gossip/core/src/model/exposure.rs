@@ -1,6 +1,7 @@
 //! How nodes at other sites see a node: the part of its header from which sites and entries follow.
 
-use core::net::IpAddr;
+use alloc::vec::Vec;
+use core::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,5 +31,21 @@ impl NodeHeader {
     #[must_use]
     pub fn outside_address(&self) -> Option<IpAddr> {
         self.advertised_public_address().or(self.exposure.outside)
+    }
+
+    /// The agent's port at the address of the node's NAT, if other sites reach it there.
+    #[must_use]
+    pub fn reached_address(&self) -> Option<SocketAddr> {
+        if !self.exposure.is_reached {
+            return None;
+        }
+        Some(SocketAddr::new(self.exposure.outside?, self.addresses.first()?.port()))
+    }
+
+    /// The addresses at which peers try the agent's port, best first. The reached address is no part of `addresses`,
+    /// because a change of those within one boot is the sign of a duplicate node.
+    #[must_use]
+    pub fn list_dial_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses.iter().copied().chain(self.reached_address()).collect()
     }
 }

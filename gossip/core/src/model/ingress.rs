@@ -11,7 +11,8 @@ use core::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Allocation, Constraint, PortHolder, PortSpec, Protocol, PublishedPort, ServiceSpec};
+use super::{Allocation, Constraint, PortHolder, PortSpec, Protocol, PublishedPort, ServiceKey, ServiceSpec};
+use crate::hlc::Hlc;
 
 /// A port number with its protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -165,6 +166,23 @@ pub struct TakenPort {
 impl TakenPort {
     /// Most ports in one header.
     pub const MAX: usize = 32;
+}
+
+/// An entry's record that a replica on its host has had a service's ports open at its public address. The record
+/// outlasts that replica, so that every node can tell when the ports have closed there.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PortOpening {
+    /// The service.
+    pub service: ServiceKey,
+    /// The public address.
+    pub address: IpAddr,
+    /// The stamp of the stack's last deploy while the ports were open. A later deploy voids the record.
+    pub deployed: Hlc,
+}
+
+impl PortOpening {
+    /// Most openings in one header (a guess, above the number of services with fixed ports on one host).
+    pub const MAX: usize = 256;
 }
 
 /// An address that one live host holds for the cluster. The address itself is the key of its register.

@@ -35,6 +35,7 @@ mod placing;
 mod point;
 mod ports;
 mod provenance;
+mod public_zone;
 mod registry;
 mod resources;
 mod rollout;
@@ -79,7 +80,7 @@ pub use http::{
 };
 pub use ingress::{
     ClusterPort, DockerView, FloatingAddress, FloatingStatus, ForwardedPort, InterfaceAddress, NodeIngress, Port,
-    PublishScope, TakenPort, is_public, is_shared,
+    PortOpening, PublishScope, TakenPort, is_public, is_shared,
 };
 pub use job::{Job, ServiceKind, SlotResult};
 pub use lineage::{BranchId, Lineage, Lineages, Mark};
@@ -99,6 +100,7 @@ pub use placing::{Affinity, PlacementRules, Preemptible, Skew, Strategy};
 pub use point::{Point, PointId, PointKind, PointMarks, UnfinishedDeletion};
 pub use ports::PortRange;
 pub use provenance::Provenance;
+pub use public_zone::PublicZone;
 pub use registry::RegistryLogin;
 pub use resources::Resources;
 pub use rollout::{

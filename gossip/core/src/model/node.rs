@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AgentFault, AllocId, Epoch, Exposure, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault,
-    HostFaults, NetworkFaults, NodeIngress, NodeName, NodeNetwork, Resources, TakenPort, Workload,
+    HostFaults, NetworkFaults, NodeIngress, NodeName, NodeNetwork, PortOpening, Resources, TakenPort, Workload,
 };
 use crate::small_map::SmallMap;
 use crate::time::Wall;
@@ -108,6 +108,10 @@ pub struct NodeHeader {
     pub can_leave_caches: bool,
     /// True if its agent forwards the ports that are bound on a host from floating addresses. That of 0.3.0 does not.
     pub can_forward_ports: bool,
+    /// The services whose ports are or were open at its public address, sorted. An agent of 0.4.0 reports none.
+    pub port_openings: Vec<PortOpening>,
+    /// True if its agent knows sites: it serves a public zone, and lets claims on entries win. That of 0.4.0 does not.
+    pub knows_sites: bool,
     /// The lasting faults that its agent has found. An agent of 0.4.0 reports none.
     pub agent_faults: Vec<AgentFault>,
     /// How other sites see it. An agent of 0.4.0 reports nothing.
@@ -144,6 +148,8 @@ impl NodeHeader {
             failing_routes: FailingRoutes::new(),
             can_leave_caches: false,
             can_forward_ports: false,
+            port_openings: Vec::new(),
+            knows_sites: false,
             agent_faults: Vec::new(),
             exposure: Exposure::default(),
         }

@@ -11,8 +11,10 @@ use crate::id::NodeId;
 pub struct Origin {
     /// The node that accepted the deploy.
     pub node: NodeId,
-    /// The absolute path of the directory on that node's host.
+    /// The absolute path of the directory on that node's host. Empty if no deploy has named one.
     pub folder: String,
     /// The node on whose host Docker Compose ran the project, if it has moved in from there.
     pub moved_in_on: Option<NodeId>,
+    /// True if the stack was deployed while the cluster had sites. Only then does a cloud's NAT restrict its ports.
+    pub knows_sites: bool,
 }

@@ -370,9 +370,10 @@ fn rollouts_and_failures_keep_their_bytes() {
 
 #[test]
 fn origin_of_a_stack_keeps_its_bytes() {
-    let origin = Origin { node: NODE, folder: "/srv".into(), moved_in_on: None };
+    let origin = Origin { node: NODE, folder: "/srv".into(), moved_in_on: None, knows_sites: false };
     golden(&origin, "11111111111111111111111111111111042f737276");
     extends(&origin, &[], |it| it.moved_in_on = Some(NODE), "eeeeef0101110111111111111111111111111111111111");
+    extends(&origin, &[], |it| it.knows_sites = true, "eeeeef01020101");
 }
 
 #[test]
@@ -673,6 +674,19 @@ fn abilities_for_failover_keep_their_bytes() {
 }
 
 #[test]
+fn port_openings_keep_their_bytes() {
+    let service = ServiceKey::parse("a/b").unwrap();
+    let opening = PortOpening { service, address: [192, 0, 2, 2].into(), deployed: Hlc(7) };
+    let expected = "eeeeef010d0b010161016200c000020207";
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.port_openings = vec![opening.clone()], expected);
+}
+
+#[test]
+fn knowledge_of_sites_keeps_its_bytes() {
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.knows_sites = true, "eeeeef010e0101");
+}
+
+#[test]
 fn agent_faults_keep_their_bytes() {
     use crate::model::{AgentFault, FaultKind};
     let fault = AgentFault { kind: FaultKind::LOGIN_REJECTED, subject: "a".into(), detail: "b".into(), since: Wall(7) };
@@ -683,7 +697,7 @@ fn agent_faults_keep_their_bytes() {
 #[test]
 fn exposure_keeps_its_bytes() {
     let outside = Some([192, 0, 2, 2].into());
-    let exposure = crate::model::Exposure { outside, is_reached: true, neighbour: Some(NodeId([7; 16])) };
+    let exposure = Exposure { outside, is_reached: true, neighbour: Some(NodeId([7; 16])) };
     let expected = "eeeeef010c180100c0000202010107070707070707070707070707070707";
     extends(&header(), &[|h| h.flaps.count = 1], |h| h.exposure = exposure, expected);
 }
@@ -706,6 +720,14 @@ fn address_of_an_allocation_keeps_its_bytes() {
     let address = Some(Ipv4Addr::new(10, 1, 2, 3));
     extends(&claim(), &tails, |a| a.address = address, "eeeeef010105010a010203");
     assert!(!claim().is_equivalent_to(&Allocation { address, ..claim() }));
+}
+
+#[test]
+fn consent_and_further_standbys_keep_their_bytes() {
+    let base = Protection::OF_NEW_CLUSTER;
+    extends(&base, &[], |p| p.may_leave_site = true, "eeeeef01010101");
+    let expected = "eeeeef0102110107070707070707070707070707070707";
+    extends(&base, &[], |p| p.more_standbys = vec![NodeId([7; 16])], expected);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::model::{
     Accepted, AccessSettings, AddressClaim, AllocId, Allocation, AuditEntry, BackupStatus, BackupTarget,
     CertificateOrder, Credential, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident, MoveId,
     MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice, Promised,
-    Protection, Provenance, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
+    Protection, Provenance, PublicZone, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
     RouteSettings, Service, ServiceKey, SiteCertificate, Sizing, SlotResult, StackManifest, StackName, StackUpdate,
     Stopped, StoredSecret, Succession, Token, TokenId, UpdateId, User, Verdict, VolumeName, VoterList, Wave,
 };
@@ -36,7 +36,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 146 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 147 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -124,6 +124,9 @@ declare_kinds! {
         HOST_NAME = 144, HostName(AllocId), host_name(replica: &ReplicaKey) => replica.to_string();
         /// An update of a stack, with the state of the points from before it.
         UPDATE = 145, Update(StackUpdate), update(stack: &StackName, id: UpdateId) => format!("{stack}/{}", id.0);
+        /// A public name that follows the healthy entries. One register has the delegated zone, and one the hook.
+        PUBLIC_ZONE = 146, PublicZone(PublicZone),
+            public_zone(has_hook: bool) => if has_hook { "hook" } else { "zone" };
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -199,6 +202,7 @@ impl DesiredKind {
             | Self::VirtualAddress
             | Self::RestingSubnet
             | Self::FloatingAddress
+            | Self::PublicZone
             | Self::DataMove
             | Self::DataGroup
             | Self::Protection
@@ -245,6 +249,13 @@ mod tests {
     fn bytes_of_a_provenance_stay_the_same() {
         let provenance = Provenance { previous: Some(RevisionId(7)), externals: [("/a".into(), "b".into())].into() };
         assert_eq!(hex(&codec::encode(&provenance)), "010701022f610162");
+    }
+
+    #[test]
+    fn bytes_of_a_public_zone_stay_the_same() {
+        assert_eq!(hex(&codec::encode(&PublicZone { name: "a".into(), hook: Some("b".into()) })), "0161010162");
+        assert_eq!(&*RecordId::public_zone(false).key, &b"zone"[..]);
+        assert_eq!(&*RecordId::public_zone(true).key, &b"hook"[..]);
     }
 
     #[test]

@@ -227,11 +227,20 @@ async fn list(call: ApiCall<ListCopies>) -> Result<Vec<VolumeRow>, Rejection> {
 
 async fn protect(mut call: ApiCall<SetProtection>) -> Result<WrittenBody, Rejection> {
     let body = call.read_body().await?;
-    let standby = match body.standby {
-        Some(node) => Some(call.context.find_node(node).await?.node),
-        None => None,
+    let mut standbys = Vec::new();
+    if let Some(names) = &body.standby {
+        for name in names.split(',') {
+            standbys.push(call.context.find_node(name.to_owned()).await?.node);
+        }
+    }
+
+    let volume = body.volume.as_deref().map(volume_name);
+    let request = if standbys.len() > 1 {
+        Request::ProtectOnAny { volume, level: body.level, standbys }
+    } else {
+        Request::Protect { volume, level: body.level, standby: standbys.pop() }
     };
-    call.submit(Request::Protect { volume: body.volume.as_deref().map(volume_name), level: body.level, standby }).await
+    call.submit(request).await
 }
 
 async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejection> {

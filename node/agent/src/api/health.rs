@@ -55,6 +55,9 @@ async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Rejection
     let text = tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default();
     let knows_us = host_knows(&text, &zone, &cluster).await;
     checks.push(doctor::resolver(&dns, at, &zone, &text, &doctor::resolved_conf(), knows_us));
+    let zones = context.agent.run(|agent| query::public_zones(&agent.node)).await?;
+    let me = context.handle.names(vec![context.me]).await?.into_iter().next().unwrap_or_default();
+    checks.extend(doctor::check_public_zones(&zones, &me, &text).await);
     Ok(checks)
 }
 

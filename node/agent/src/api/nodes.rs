@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{
-    AppointVoters, DataChange, ExportCluster, ListNodes, ListRisks, OrderNode, OrderNodeBody, OrderWord, OrderedNode,
-    Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
+    AppointVoters, DataChange, ExportCluster, ExtendedRiskRow, ListExtendedNodes, ListExtendedRisks, OrderNode,
+    OrderNodeBody, OrderWord, OrderedNode, Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
 };
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
 use dunlin_core::query::{self, ask};
@@ -29,7 +29,7 @@ const PATHS_TIMEOUT: Duration = Duration::from_secs(2);
 const IMAGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn add_routes(router: &mut Router) {
-    router.add_listing::<ListNodes>(query::nodes);
+    router.add_listing::<ListExtendedNodes>(query::extended_nodes);
     router.add_listing::<ExportCluster>(query::cluster);
     router.add(what_if);
     router.add(list_risks);
@@ -58,13 +58,18 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     Ok(supposed)
 }
 
-/// Supposes the loss of each node in a turn of its own. A stack has one row for each remedy.
-async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection> {
+/// Supposes the loss of each node and of each uplink in a turn of its own. A stack has one row for each remedy.
+async fn list_risks(call: ApiCall<ListExtendedRisks>) -> Result<Vec<ExtendedRiskRow>, Rejection> {
     let handle = &call.context.handle;
+    let nodes = handle.read(|node| ask::list_critical_nodes(node.view(), &node.voters().voters)).await?;
+    let sites = handle.read(|node| ask::list_critical_uplinks(node.view(), &node.voters().voters)).await?;
+    let mut losses: Vec<(String, Option<String>)> = nodes.iter().map(|id| (format!("node={id}"), None)).collect();
+    losses.extend(sites.iter().map(|site| (format!("uplink={site}"), Some(site.to_string()))));
+
     let mut rows = BTreeMap::new();
-    for id in handle.read(|node| ask::list_critical_nodes(node.view(), &node.voters().voters)).await? {
-        let lose = [ask::Change::Lose(format!("node={id}"))];
-        // The node may have left meanwhile.
+    for (selector, uplink) in losses {
+        let lose = [ask::Change::Lose(selector)];
+        // The node may have left meanwhile, or the site may have a new address.
         let Ok(supposed) = handle.read(move |node| ask::suppose(node.view(), &node.voters().voters, &lose)).await?
         else {
             continue;
@@ -73,9 +78,14 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
                 let row = RiskRow { stack: application.stack.clone(), nodes: Vec::new(), why, remedy };
-                let row = rows.entry((row.stack.clone(), row.remedy.clone())).or_insert(row);
-                row.nodes.extend(supposed.gone.iter().cloned());
-                row.nodes.dedup();
+                let key = (row.stack.clone(), row.remedy.clone());
+                let row = rows.entry(key).or_insert_with(|| ExtendedRiskRow::from(row));
+                match &uplink {
+                    Some(site) => row.uplinks.push(site.clone()),
+                    None => row.base.nodes.extend(supposed.gone.iter().cloned()),
+                }
+                row.uplinks.dedup();
+                row.base.nodes.dedup();
             }
         }
     }

@@ -105,7 +105,7 @@ pub(super) async fn serve(context: Arc<Context>, router: Arc<Router>) -> Result<
     loop {
         let plan = agent.run(|agent| agent.plan_listener()).await?;
         if let Some(plan) = &plan {
-            let state = (plan.since, apply(plan, server.context.settings.bind.ip(), &mut listening).await.err());
+            let state = (plan.since, apply(plan, server.context.settings.api_bind, &mut listening).await.err());
             let fault = state.1.clone();
             let (_, before) = agent.run(|agent| std::mem::replace(&mut agent.listener, state)).await?;
             if let Some(fault) = fault.filter(|fault| before.as_ref() != Some(fault)) {

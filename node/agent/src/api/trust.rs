@@ -32,6 +32,7 @@ use super::context::{Context, write_timeout};
 use super::lookup::{self, SharedName};
 use super::router::{ApiCall, Router};
 use crate::identity::certificates::StartedRotation;
+use crate::identity::join_line;
 use crate::relay;
 use crate::relay::ROUND_TRIPS;
 
@@ -76,9 +77,12 @@ async fn create_token(mut call: ApiCall<CreateToken>) -> Result<NewToken, Reject
         .map_err(|e| AgentRejection::Internal { error: e.to_string() })?;
     let secret_hash = token.secret_hash();
     let kept = Token { id: token.id, secret_hash, issuer: me, label, created, expires, uses };
+    let at = context.at;
+    let mut seeds = context.handle.read(move |node| join_line::list_seeds(node.view(), at)).await?;
+    seeds.extend(context.settings.find_other_family(at));
     let written = call.submit(Request::CreateToken(kept)).await?;
     let text = token.to_text();
-    let join = format!("DUNLIN_TOKEN={} dunlin agent --join {}", *text, context.at);
+    let join = format!("DUNLIN_TOKEN={} dunlin agent --join {}", *text, join_line::format_seeds(seeds));
     let id = format!("{:016x}", token.id.0);
     Ok(NewToken { id, token: text.to_string(), expires_ms: expires.0, join, written })
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use dunlin_api::ResolvedName;
 use dunlin_core::Node;
 use dunlin_core::query;
-use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream, covers};
+use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Network, PublicZone, Upstream, covers};
 use dunlin_drivers::keeper;
 use dunlin_drivers::resolv_conf::PORT;
 use dunlin_drivers::resolvers::Resolvers;
@@ -52,6 +52,8 @@ pub(crate) struct NameServer {
     me: NodeId,
     domain: String,
     cluster: String,
+    /// The networks of `--dns-allow`.
+    pub(crate) allowed: Vec<Network>,
     /// The upstream resolvers that the operator configured.
     forward: Vec<Upstream>,
     /// The host's resolvers as last read. Set only if the server forwards zones without a configured upstream to them.
@@ -118,6 +120,7 @@ impl NameServer {
             me,
             domain,
             cluster,
+            allowed: settings.dns_allow.clone(),
             forward,
             follows: None,
             daemon: None,
@@ -287,6 +290,22 @@ impl NameServer {
 
     fn read_host(&self) {
         self.resolvers.read_host(self.server.addresses(), &host_conf());
+    }
+
+    /// Publishes or withdraws the public zone. The other addresses are served if one cannot be opened.
+    pub(crate) fn set_public_zone(&mut self, zone: Option<PublicZone>) -> Result<(), DnsError> {
+        let before = self.server.public_listeners();
+        let result = self.server.set_public_zone(zone);
+        if before != self.server.public_listeners() {
+            // The next `publish` then closes the unused sockets, and hands the others to systemd.
+            self.handed_over = 0;
+        }
+        result
+    }
+
+    /// The addresses at whose port 53 the server answers for the public zone.
+    pub(crate) fn public_listeners(&self) -> Vec<IpAddr> {
+        self.server.public_listeners().iter().map(SocketAddr::ip).collect()
     }
 
     /// Remembers a change until it is published.

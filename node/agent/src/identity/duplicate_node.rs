@@ -92,7 +92,8 @@ pub(crate) async fn check_at_boot(
     let Some(own) = StoredMember::read(records, me) else { return Ok(Vec::new()) };
     own.introduce(net);
     let found = fs::read_to_string(settings.data_dir.join(DUPLICATE_FILE)).ok().and_then(|text| text.parse().ok());
-    let mut elsewhere: BTreeSet<SocketAddr> = own.addresses().iter().copied().chain(found).collect();
+    // A further address is the same host's in the other IP family. It may have expired, and would delay the start.
+    let mut elsewhere: BTreeSet<SocketAddr> = own.addresses().iter().take(1).copied().chain(found).collect();
     // A copy inherits `--advertise`, which still leads to the original.
     if !standing.is_on_new_machine() || dunlin_host::has_address(at.ip()) {
         elsewhere.remove(&at);
@@ -183,7 +184,7 @@ impl PeerAddresses {
     /// before the initial sync is complete.
     pub(crate) fn update(&mut self, state: &State) {
         let headers = state.of_kind(Kind::HEADER);
-        let published = headers.filter_map(|(id, record)| Some((id.writer()?, record.header()?.addresses.clone())));
+        let published = headers.filter_map(|(id, record)| Some((id.writer()?, record.header()?.list_dial_addresses())));
         self.0.extend(published.filter(|(node, _)| *node != state.me().node));
     }
 

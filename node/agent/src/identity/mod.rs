@@ -3,6 +3,7 @@
 pub(crate) mod certificates;
 pub(crate) mod duplicate_node;
 pub(crate) mod join;
+pub mod join_line;
 mod join_retry;
 pub(crate) mod lan;
 pub mod lock;

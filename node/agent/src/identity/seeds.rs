@@ -7,7 +7,7 @@
 //!
 //! This module does not admit nodes (see `setup`), and talks only to members.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dunlin_gossip::contract::MemberState;
@@ -60,7 +60,7 @@ fn leads(state: &State, alive: &[NodeId], mut at: Vec<SocketAddr>) -> Vec<Socket
             break;
         }
         if let Some(header) = state.value(&RecordId::header(*node)).and_then(Record::header) {
-            at.retain(|address| !header.addresses.contains(address));
+            at.retain(|address| !header.list_dial_addresses().contains(address));
         }
     }
     at
@@ -73,10 +73,19 @@ fn pause(searchers: usize, is_first: bool, rng: &mut Rng) -> Duration {
     Duration::from_millis(rng.range(if is_first { 0..share } else { ROUND / 2..ROUND / 2 * 3 }))
 }
 
+/// The wait before the first search. A first node without `--advertise` has no address in the roster. It cannot reach a
+/// joiner behind NAT either, so the joiner has to look for it at once.
+pub(crate) fn first_wait(gossip: &Gossip, net: &Net) -> Duration {
+    let mut others = gossip.roster().nodes().filter(|node| *node != gossip.state().me().node);
+    if others.any(|node| net.address_of(node).is_none()) { Duration::ZERO } else { CHECK_INTERVAL }
+}
+
 /// Searches for lost members until the agent stops. Resolves the seeds' names again in each round.
 pub(crate) async fn search<F: Future<Output = Vec<SocketAddr>>>(
     seeds: Vec<String>,
     me: NodeId,
+    own: IpAddr,
+    mut wait: Duration,
     handle: LoopHandle,
     net: Net,
     resolve: impl Fn(String) -> F,
@@ -87,7 +96,8 @@ pub(crate) async fn search<F: Future<Output = Vec<SocketAddr>>>(
     let mut rng = Seed(me.short()).split("seeds").rng();
     let mut turn: Option<Instant> = None;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep(wait).await;
+        wait = CHECK_INTERVAL;
         let Ok(searchers) = handle.seed_search(Vec::new()).await else { return };
         let Some(SeedSearch { alive, .. }) = searchers else {
             turn = None;
@@ -101,12 +111,23 @@ pub(crate) async fn search<F: Future<Output = Vec<SocketAddr>>>(
         for seed in &seeds {
             addresses.extend(resolve(seed.clone()).await);
         }
+        prefer_own_family(&mut addresses, own, net.stats().links > 0);
         let Ok(Some(SeedSearch { leads, .. })) = handle.seed_search(addresses).await else { continue };
         for address in leads {
             net.locate_peer(address).await;
         }
         turn = Some(Instant::now() + pause(alive, false, &mut rng));
     }
+}
+
+/// A member stays at the address that has answered last, and only the family of this node's address `own` shows its
+/// outside address. So the other family comes first, and is left out by a node with links and a choice.
+fn prefer_own_family(addresses: &mut Vec<SocketAddr>, own: IpAddr, has_links: bool) {
+    let is_own_family = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
+    if has_links && addresses.iter().any(is_own_family) {
+        addresses.retain(is_own_family);
+    }
+    addresses.sort_by_key(is_own_family);
 }
 
 /// Resolves a seed's name with the host's resolver.
@@ -195,6 +216,16 @@ mod tests {
         assert_eq!(leads(&state, &[alive], vec![here, there, elsewhere]), [there, elsewhere]);
     }
 
+    #[test]
+    fn seed_of_the_other_family_is_dialled_first_and_only_without_links() {
+        let [v4, v6]: [SocketAddr; 2] = ["192.0.2.1:7400", "[2001:db8::1]:7400"].map(|text| text.parse().unwrap());
+        let mut addresses = vec![v4, v6];
+        prefer_own_family(&mut addresses, v4.ip(), false);
+        assert_eq!(addresses, [v6, v4]);
+        prefer_own_family(&mut addresses, v4.ip(), true);
+        assert_eq!(addresses, [v4]);
+    }
+
     #[tokio::test]
     async fn moved_seed_is_found_by_name_and_live_seed_is_not_dialled() {
         let [mine, theirs, beside] = [(); 3].map(|()| NodeKeys::generate().expect("keys"));
@@ -237,7 +268,15 @@ mod tests {
             }
             None
         };
-        let searching = search(vec!["seeds.example:7400".into()], mine.id(), handle, net.clone(), resolve);
+        let searching = search(
+            vec!["seeds.example:7400".into()],
+            mine.id(),
+            now.ip(),
+            Duration::ZERO,
+            handle,
+            net.clone(),
+            resolve,
+        );
         let met = async {
             tokio::select! {
                 peer = met => peer,

@@ -21,6 +21,7 @@ use dunlin_transport::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, To
 use tokio::time::{Instant, timeout};
 
 use crate::disk::{self, DiskError};
+use crate::identity::join_line::explain_private_seeds;
 use crate::identity::join_retry::JoinRetry;
 use crate::identity::lock::{DataLock, LockError};
 use crate::network::forget_key;
@@ -251,7 +252,7 @@ async fn join_with_retry(
         let name = settings.name.clone().unwrap_or_else(dunlin_host::name);
         let error = match dunlin_transport::join(&settings.join, token, keys, name.as_str(), &[address]).await {
             Ok(joined) => return Ok(joined),
-            Err(error) => error,
+            Err(error) => explain_private_seeds(error),
         };
 
         let cause = error.to_string();
@@ -399,7 +400,7 @@ mod tests {
     async fn node_keeps_its_address_if_seeds_do_not_resolve() {
         let bound: SocketAddr = "0.0.0.0:7400".parse().unwrap();
         let before: IpAddr = [127, 0, 0, 1].into();
-        let default = SocketAddr::new(dunlin_host::own_address(None), 7400);
+        let default = SocketAddr::new(dunlin_host::default_address(), 7400);
         let at = async |join: &[&str], before| {
             let settings = settings(Path::new("none"), join, None);
             still_reached_at(&settings, bound, async { None }, before).await

@@ -122,6 +122,14 @@ impl ClusterPorts {
             .collect()
     }
 
+    /// Reports a service that has port 53 at an address of the public zone, and so gets the zone's queries.
+    pub(super) fn check_public_dns(&self, plan: &IngressPlan, addresses: &[IpAddr]) {
+        let mut at_port_53 = plan.ports.iter().filter(|open| open.port.number == 53);
+        let rival = at_port_53.find(|open| open.addresses.iter().any(|address| addresses.contains(address)));
+        let detail = rival.map(|open| format!("{} publishes port {} at its address", open.service, open.port));
+        self.faults.record(FaultKind::ZONE_UNSERVED, "published port", detail);
+    }
+
     /// Updates both proxies, also if one of them fails.
     pub(super) fn update_proxies(&mut self, wanted: &Wanted, plan: &IngressPlan) -> Result<(), proxy::Error> {
         let published = wanted.map.ingress.ports.keys().map(|port| port.number).collect();

@@ -67,6 +67,8 @@ impl Footprint {
             bridge_prefix: self.tag.bridge_prefix(),
             tunnel_port: self.port,
             agent_port: self.agent_port,
+            agent_address: None,
+            public_dns: Vec::new(),
             mtu: MTU,
         }
     }

@@ -13,6 +13,7 @@ mod floating;
 mod footprint;
 mod interfaces;
 mod listeners;
+mod locations;
 mod pace;
 mod ping;
 mod probe;
@@ -76,6 +77,7 @@ pub(crate) struct Network {
     /// The last report that the core got, and when the next one may follow.
     reported: PathReport,
     report_at: Instant,
+    locations: locations::Locations,
     lacks_engine_rules: Arc<AtomicBool>,
     http_folder: PathBuf,
 }
@@ -90,6 +92,8 @@ struct Active {
     publisher: watch::Sender<Option<Arc<NetworkMap>>>,
     reachability: Reachability,
     keys: OpenedKeys,
+    /// The addresses at which the agent answers for the public zone.
+    public_dns: Vec<IpAddr>,
     elections: dunlin_ingress::floating::Elections,
     reports: mpsc::Sender<Report>,
     /// True if the core's map has changed since the worker got it.
@@ -128,6 +132,14 @@ impl Network {
         }
     }
 
+    /// Sets the addresses at which the firewall opens port 53 for the public zone.
+    pub(crate) fn set_public_dns(&mut self, addresses: Vec<IpAddr>) {
+        if let Ok(active) = &mut self.active {
+            active.is_stale |= active.public_dns != addresses;
+            active.public_dns = addresses;
+        }
+    }
+
     /// When [`Self::publish`] has work to do.
     pub(crate) fn next_deadline(&self, node: &Node) -> Option<Instant> {
         let active = self.active.as_ref().ok()?;
@@ -148,7 +160,9 @@ impl Network {
         if began >= active.check_peers_at {
             active.check_peers_at = began + CHECK_PERIOD;
             let has_news = |wanted: &Wanted| {
-                wanted.boots != read_boots(node, &wanted.map) || wanted.has_broken_path != node.has_broken_path()
+                wanted.boots != read_boots(node, &wanted.map)
+                    || wanted.has_broken_path != node.has_broken_path()
+                    || wanted.distant_keys != list_distant_keys(node, &wanted.map)
             };
             active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_news);
         }
@@ -163,8 +177,10 @@ impl Network {
         let wanted = Wanted {
             boots: read_boots(node, &map),
             has_broken_path: node.has_broken_path(),
+            distant_keys: list_distant_keys(node, &map),
             map: Arc::clone(&map),
             keys: Arc::new(active.keys.refresh(node.view(), keyring)),
+            public_dns: active.public_dns.clone(),
         };
         let before = active.wanted.send_replace(Some(wanted));
         let ended = clock::now();
@@ -272,6 +288,13 @@ impl Active {
             failing_routes: status.failing_routes.clone(),
         }
     }
+}
+
+/// The tunnel keys of the hosts at other sites.
+fn list_distant_keys(node: &Node, map: &NetworkMap) -> BTreeSet<[u8; 32]> {
+    let view = node.view();
+    let distant = map.hosts.iter().filter(|(id, _)| view.sites().are_apart(view.me(), **id));
+    distant.filter_map(|(_, host)| Some(host.tunnel?.public_key)).collect()
 }
 
 /// The generation of each host's agent.

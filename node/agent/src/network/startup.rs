@@ -156,6 +156,7 @@ impl Network {
             publisher,
             reachability: Reachability::default(),
             keys: OpenedKeys::new(cluster),
+            public_dns: Vec::new(),
             elections: super::floating::start(me, reports.clone(), footprint::http_folder(data))?,
             reports,
             is_stale: true,
@@ -173,6 +174,7 @@ impl Network {
             applied,
             reported: PathReport::default(),
             report_at: clock::now(),
+            locations: Default::default(),
             lacks_engine_rules: Arc::default(),
             http_folder: footprint::http_folder(data),
         }
@@ -252,7 +254,12 @@ fn open_devices(
         return Err(Obstacle::OtherDevice(device));
     }
     let [a, b, c, d, ..] = cluster.0;
-    let firewall = Firewall::new(footprint.firewall(), u32::from_be_bytes([a, b, c, d]))?;
+    let agent_address = match settings.bind.ip() {
+        IpAddr::V4(address) if !address.is_unspecified() => Some(address),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
+    };
+    let config = dunlin_firewall::Config { agent_address, ..footprint.firewall() };
+    let firewall = Firewall::new(config, u32::from_be_bytes([a, b, c, d]))?;
     let key = PrivateKey::load_or_create(&footprint::key_file(data))
         .map_err(|source| Obstacle::System { action: "read or create the key in keys/tunnel", source })?;
     let public_key = key.public_key().0;

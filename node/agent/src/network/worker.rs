@@ -33,8 +33,12 @@ pub(super) struct Wanted {
     pub(super) boots: BTreeMap<NodeId, u64>,
     /// True if any two hosts do not reach each other directly.
     pub(super) has_broken_path: bool,
+    /// The tunnel keys of the hosts at other sites.
+    pub(super) distant_keys: BTreeSet<[u8; 32]>,
     /// The certificates of the HTTP routes.
     pub(super) keys: Arc<dunlin_http_proxy::Keys>,
+    /// The addresses at which the agent answers for the public zone.
+    pub(super) public_dns: Vec<IpAddr>,
 }
 
 /// A part of the network that the worker maintains.
@@ -231,6 +235,8 @@ impl Worker {
     fn follow(&mut self, wanted: Wanted) {
         let plan = HostPlan { ingress: self.ports.plan(&wanted.map), ..HostPlan::new(&wanted.map, self.me) };
         self.status.send_modify(|status| status.taken_ports = self.ports.taken_ports(&plan.ingress));
+        self.ports.check_public_dns(&plan.ingress, &wanted.public_dns);
+        self.firewall.set_public_dns(&wanted.public_dns);
         self.wanted = Some(wanted.clone());
         self.pending = Some(Pending { wanted, plan, parts: Part::ALL.to_vec() });
         self.apply_pending();
@@ -329,7 +335,13 @@ impl Worker {
             self.report_routes();
         }
         // Ignore an error here. If the tunnel does not answer, the next tick reports that.
-        let peers = self.tunnel.status().unwrap_or_default();
+        let mut peers = self.tunnel.status().unwrap_or_default();
+        if let Some(wanted) = &self.wanted {
+            // The tunnel judges by subnets, but two sites may use the same private addresses.
+            for peer in &mut peers {
+                peer.is_remote |= wanted.distant_keys.contains(&peer.public_key.0);
+            }
+        }
         let failure = self.status.borrow().failure();
         let was_failing = std::mem::replace(&mut self.was_failing, failure.is_some());
         self.status.send_modify(|status| {

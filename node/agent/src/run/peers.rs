@@ -45,6 +45,9 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         async { incoming.accept().await.map(drop) }
     });
     router.answer(&separate::JOIN_TOKEN, |agent, ()| agent.create_token_for_copy());
+    router.serve(&crate::exposure::OUTSIDE_ADDRESS.endpoint, |agent, nonce, incoming| {
+        agent.serve_outside_address(nonce, incoming)
+    });
     router.answer(&relay::ROUND_TRIPS, |agent, ()| ready(relay::encode_own_trips(&agent.net)));
     router.answer(&samples::USAGE, |agent, ()| ready(agent.samples.rows(clock::wall())));
     router.answer(&crate::usage::HISTORY, |agent, question| ready(agent.usage.answer(agent.me, &question)));
@@ -247,6 +250,8 @@ mod tests {
 
         // After 0.4.0.
         golden.check_query(&separate::JOIN_TOKEN, r#""token-for-copy""#, r#""dunlin1.a""#);
+        let nonce = r#"{"outside-address":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1]}"#;
+        golden.check_query(&crate::exposure::OUTSIDE_ADDRESS, nonce, r#""192.0.2.2""#);
         let point = r#"{"node":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1],"group":7,"id":"0f","target":null}"#;
         let restore = format!(r#"{{"point":{point},"roots":["a"]}}"#);
         let check = format!(r#"{{"check-restores":["shop",[{restore}]]}}"#);

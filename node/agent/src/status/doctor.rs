@@ -7,6 +7,7 @@ mod copies;
 mod hosts;
 mod network;
 mod port;
+mod public_zone;
 mod space;
 mod zone;
 
@@ -22,6 +23,7 @@ use dunlin_core::text::register_text;
 use dunlin_gossip::contract::{DiskStall, MemberState};
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
+pub(crate) use public_zone::check_public_zones;
 pub(crate) use space::add_free_space;
 pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
 

@@ -9,10 +9,10 @@ use clap::Args;
 /// `dunlin agent`. A TOML file (`--config`) can set these options too; the command line takes precedence.
 #[derive(Debug, Default, Args)]
 pub(crate) struct Agent {
-    /// Join the cluster through this node (repeatable)
+    /// Join the cluster through any of these nodes (repeatable)
     ///
     /// Host names are resolved again on each attempt.
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Join with this token [default: $DUNLIN_TOKEN]
     ///
@@ -28,7 +28,7 @@ pub(crate) struct Agent {
     /// Set this node's name [default: its current name, or the host name for a new node]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Listen for other nodes on this UDP address [default: 0.0.0.0:7400, or `::` with an IPv6 address or seed]
+    /// Listen for other nodes on this UDP address [default: port 7400 of all IPv4 and IPv6 addresses]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) bind: Option<SocketAddr>,
     /// Advertise this address to other nodes [default: the bind address, or the local address that routes to the first

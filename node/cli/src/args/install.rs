@@ -26,8 +26,8 @@ use crate::times::parse_seconds;
                         sudo dunlin install --join oslo --token-file token.txt --zone cellar"
 )]
 pub(crate) struct Install {
-    /// Join the cluster through this node; the default port is 7400 (repeatable)
-    #[arg(long, value_name = "HOST[:PORT]")]
+    /// Join the cluster through any of these nodes; the default port is 7400 (repeatable)
+    #[arg(long, value_name = "HOST[:PORT],...", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Join with this token [default: $DUNLIN_TOKEN]
     ///

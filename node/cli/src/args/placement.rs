@@ -20,9 +20,11 @@ pub(crate) struct Plan {
 #[command(group(ArgGroup::new("loss").args(["lose", "lose_any"]).multiple(true)))]
 pub(crate) struct Whatif {
     /// Assume that these nodes fail, selected by name or label (repeatable)
+    ///
+    /// `uplink=NODE` assumes that the site of that node goes offline and keeps running. The site's address works too.
     #[arg(long, value_name = "node=A,B|LABEL=VALUE")]
     pub(crate) lose: Vec<String>,
-    /// List each application that would not survive the loss of some node, with the reason and the remedy
+    /// List each application that would not survive the loss of some node or uplink, with reason and remedy
     #[arg(long, conflicts_with_all = ["lose", "drain", "add", "label"])]
     pub(crate) lose_any: bool,
     /// Assume that these nodes are drained, selected by name or label (repeatable)

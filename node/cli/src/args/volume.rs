@@ -30,7 +30,7 @@ pub(crate) enum Volume {
     /// A standby gets each change within seconds, and keeps a history: a point for each hour of the last day, and for
     /// each day of the last week. The level of a volume overrides that of the cluster.
     #[command(after_help = "Examples:\n  dunlin volume protect standby\n  dunlin volume protect off ./films\n  \
-                            dunlin volume protect standby shop_data --on n3")]
+                            dunlin volume protect standby shop_data --on n2,n3")]
     Protect(VolumeProtect),
     /// Make the standby the home of a volume, after its home has failed
     ///
@@ -150,8 +150,8 @@ pub(crate) struct VolumeProtect {
     pub(crate) level: Level,
     /// A volume name, or a directory path that starts with `/` or `.`; without it, the level is the cluster's
     pub(crate) name: Option<String>,
-    /// The node that keeps the copy; without it, dunlin chooses one with a private address
-    #[arg(long, value_name = "NODE")]
+    /// The nodes that may keep the copy, separated by commas; without it, any node may, at any site
+    #[arg(long, value_name = "NODES")]
     pub(crate) on: Option<String>,
     /// Print the result as JSON
     #[arg(long)]

@@ -1,15 +1,20 @@
-//! `dunlin address`: the cluster's floating addresses.
+//! `dunlin address`: the cluster's floating addresses. Public names are in `public_zone`.
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{AddAddress, AddressBody, AddressRow, ListAddresses, RemoveAddress, WrittenBody, default_timeout_ms};
+use dunlin_api::{
+    AddAddress, AddressBody, AddressRow, ListAddresses, PublicZoneRow, RemoveAddress, WrittenBody, default_timeout_ms,
+    read_lenient,
+};
 use dunlin_core::contract::ProblemReason;
 use serde::Serialize;
+use serde_json::Value;
 
-use super::listing::{fetch, show};
-use super::{CommandResult, write};
-use crate::args::{Address, AddressAdd};
+use super::listing::fetch;
+use super::{CommandResult, public_zone, write};
+use crate::args::{Address, AddressAdd, AddressOrName, Listing};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -34,17 +39,46 @@ struct Added<'a> {
 
 pub(super) fn run(client: &Client, args: &Address) -> CommandResult {
     match args {
-        Address::Add(args) => add(client, args),
-        Address::Ls(listing) => show(&fetch(client, ListAddresses, listing)?, listing, print_addresses),
-        Address::Rm { address, force, json } => {
+        Address::Add(args) => match &args.address {
+            AddressOrName::Address(address) => add(client, *address, args),
+            AddressOrName::Name(name) => public_zone::add(client, name, args),
+        },
+        Address::Ls(listing) => list(client, listing),
+        Address::Rm { address: AddressOrName::Name(name), json, .. } => public_zone::remove(client, name, *json),
+        Address::Rm { address: AddressOrName::Address(address), force, json } => {
             let written = client.call(RemoveAddress { id: address.to_string(), force: *force }, WRITE_TIMEOUT)?;
             write::report(&written, &format!("{address} removed"), *json)
         }
     }
 }
 
-fn add(client: &Client, args: &AddressAdd) -> CommandResult {
-    let address = args.address.to_string();
+fn list(client: &Client, listing: &Listing) -> CommandResult {
+    let mut document = fetch(client, ListAddresses, listing)?;
+    let zones = public_zone::fetch_rows(client, listing)?;
+    if listing.json {
+        if let Value::Array(rows) = &mut document {
+            rows.extend(zones);
+        }
+        render::json(&document)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let addresses: Vec<AddressRow> = read_lenient(&document);
+    let zones: Vec<PublicZoneRow> = read_lenient(&Value::Array(zones));
+    if zones.is_empty() {
+        print_addresses(addresses)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if !addresses.is_empty() {
+        print_addresses(addresses)?;
+        render::print_line("")?;
+    }
+    public_zone::print_zones(&zones)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn add(client: &Client, address: IpAddr, args: &AddressAdd) -> CommandResult {
+    let address = address.to_string();
     let is_new = client.get(ListAddresses)?.iter().all(|row| row.address != address);
     let body = AddressBody {
         address: address.clone(),

@@ -178,8 +178,9 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
     };
     let advertise = args.advertise.or(file.advertise);
     let join = first_filled(&args.join, file.join);
-    let bind =
-        args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(dunlin_host::default_bind(advertise, &join), PORT));
+    let bind = args.bind.or(file.bind);
+    let api_bind = bind.map_or_else(|| dunlin_host::default_api_bind(advertise, &join), |bind| bind.ip());
+    let bind = bind.unwrap_or_else(|| SocketAddr::new(dunlin_host::default_bind(), PORT));
     let found = dunlin_host::capacity();
     let declared = devices(&first_filled(&args.device, file.device))?;
     let (devices, gpus) = gpus::merge_declared(declared, gpus::find(Path::new("/")));
@@ -191,6 +192,7 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         token_file: file.token_file,
         name,
         bind,
+        api_bind,
         advertise,
         dns: first_filled(&args.dns, file.dns),
         dns_allow: parse_all(&first_filled(&args.dns_allow, file.dns_allow), "--dns-allow 192.0.2.0/24")?,

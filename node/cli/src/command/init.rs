@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use dunlin_agent::identity::join_line::{advise_other_sites, format_seeds};
 use dunlin_agent::identity::setup;
 use dunlin_agent::{network, settings};
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,7 @@ pub(super) fn run(args: &Init, data_dir: &Path) -> CommandResult {
     if let Some(pool) = pool {
         network::save_pool(data_dir, pool).map_err(|e| Failure::failed(format!("cannot save --network-pool: {e}")))?;
     }
-    let seed = args.advertise.unwrap_or_else(|| SocketAddr::new(dunlin_host::own_address(None), settings::PORT));
+    let seed = format_seeds(args.advertise.map_or_else(list_default_seeds, |advertised| vec![advertised]));
     let token = created.token.to_text();
     let join = format!("DUNLIN_TOKEN={} dunlin agent --join {seed}", token.as_str());
     if args.json {
@@ -55,8 +56,18 @@ pub(super) fn run(args: &Init, data_dir: &Path) -> CommandResult {
         render::print_line(&format!("created cluster {}; this is its first node, {}", created.cluster, created.node))?;
         render::print_line(&format!("start it:\n  {}", agent_command(data_dir)))?;
         render::print_line(&format!("on each new host (valid for {} h, keep it secret):\n  {join}", args.token_hours))?;
+        if let Some(advice) = advise_other_sites(&seed) {
+            render::print_line(&advice)?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The addresses of an agent that starts on this host without options.
+fn list_default_seeds() -> Vec<SocketAddr> {
+    let own = dunlin_host::default_address();
+    let addresses = [own].into_iter().chain(dunlin_host::public_address_in_other_family(own));
+    addresses.map(|ip| SocketAddr::new(ip, settings::PORT)).collect()
 }
 
 /// The command that starts the new node. It includes `--data-dir` unless the directory is the default.

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use dunlin_api::status::{PeerSnapshot, Trust};
 use dunlin_api::{
-    AllocationRow, Endpoint, ExtendedAllocationRow, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks,
-    ListUsage, NoBody, NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
+    AllocationRow, Endpoint, ExtendedAllocationRow, ExtendedNodeRow, GetStatus, ListAllocations, ListExtendedNodes,
+    ListServices, ListStacks, ListUsage, NoBody, NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
 };
 use dunlin_core::text::cpus;
 use serde::de::DeserializeOwned;
@@ -49,8 +49,14 @@ pub(super) fn retain_rows<T: DeserializeOwned + Default>(list: &mut Value, mut k
 }
 
 pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
-    let document = fetch(client, ListNodes, args)?;
-    show(&document, args, |rows: Vec<Value>| print_nodes(rows.iter().map(read_node).collect()))
+    let document = fetch(client, ListExtendedNodes, args)?;
+    show(&document, args, |rows: Vec<Value>| print_nodes(rows.iter().map(read_extended_node).collect()))
+}
+
+fn read_extended_node(row: &Value) -> ExtendedNodeRow {
+    let mut node: ExtendedNodeRow = read_lenient(row);
+    node.base = read_node(row);
+    node
 }
 
 /// Reads a node's row. An agent of 0.2.0 counts only allocations, which include ended ones.
@@ -59,21 +65,31 @@ pub(super) fn read_node(row: &Value) -> NodeRow {
     if row["replicas"].is_null() { NodeRow { replicas: node.allocations, ..node } } else { node }
 }
 
-fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
-    let head = ["NAME", "STATE", "ADDRESS", "ZONE", "CPU", "MEMORY", "REPLICAS", "ID"];
-    let mut table = Table::new(&head).optional_columns(&["ZONE", "REPLICAS", "ADDRESS", "ID"]);
+fn print_nodes(rows: Vec<ExtendedNodeRow>) -> Result<(), Failure> {
+    let has_sites = rows.iter().any(|row| !row.site.is_empty());
+    let mut head = vec!["NAME", "STATE", "ADDRESS"];
+    if has_sites {
+        head.extend(["OUTSIDE", "ENTRY", "SITE"]);
+    }
+    head.extend(["ZONE", "CPU", "MEMORY", "REPLICAS", "ID"]);
+    let optional = &["ENTRY", "OUTSIDE", "SITE", "ZONE", "REPLICAS", "ADDRESS", "ID"];
+    let mut table = Table::new(&head).optional_columns(optional);
     let tenths = |milli: u64| format!("{}.{}", milli / 1_000, milli % 1_000 / 100);
-    for row in &rows {
-        table.row(vec![
-            format!("{}{}", cell(&row.name), if row.me { " (this)" } else { "" }),
-            state(row),
-            cell(&row.address),
+    for extended in &rows {
+        let row = &extended.base;
+        let name = format!("{}{}", cell(&row.name), if row.me { " (this)" } else { "" });
+        let mut cells = vec![name, state(row), cell(&row.address)];
+        if has_sites {
+            cells.extend([cell(&extended.outside_address), yes_no(extended.entry), cell(&extended.site)]);
+        }
+        cells.extend([
             cell(&row.zone),
             format!("{}/{}", tenths(row.cpu_reserved_milli), tenths(row.cpu_milli)),
             format!("{}/{}", bytes(row.memory_reserved_bytes), bytes(row.memory_bytes)),
             row.replicas.to_string(),
             short_id(&row.id),
         ]);
+        table.row(cells);
     }
     table.print("no nodes")
 }

@@ -39,6 +39,7 @@ mod placement;
 mod port_hint;
 mod problems;
 pub(crate) mod project;
+mod public_zone;
 mod registry;
 mod restart;
 mod rollback;

@@ -5,9 +5,9 @@ mod wait;
 use std::collections::BTreeSet;
 
 use dunlin_api::{
-    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListExtendedAllocations,
-    ListProblems, ListRisks, ListVolumes, Move, PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf,
-    WhatIfBody,
+    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, ExtendedRiskRow, Headroom,
+    ListExtendedAllocations, ListExtendedRisks, ListProblems, ListVolumes, Move, PlanDeploy, Planned, Supposed,
+    Survival, UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ask::Change;
@@ -54,7 +54,7 @@ pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
     let body = WhatIfBody { changes: parse_changes(args)? };
     let forecast = || {
         if args.lose_any {
-            return fetch(client, ListRisks, &args.listing);
+            return fetch(client, ListExtendedRisks, &args.listing);
         }
         client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)
     };
@@ -69,7 +69,10 @@ pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
         })
     } else {
         show(&answer, &args.listing, |supposed: Supposed| {
-            let changes = supposed.data.iter().filter(|change| change.action != DataChange::UNPROTECT);
+            let changes = supposed
+                .data
+                .iter()
+                .filter(|change| ![DataChange::UNPROTECT, DataChange::CUT_OFF].contains(&change.action.as_str()));
             let volumes: Vec<String> = changes.flat_map(|change| change.volumes.clone()).collect();
             print_whatif(supposed)?;
             if volumes.is_empty() { Ok(()) } else { warn_of_processors(client, |volume| volumes.contains(volume)) }
@@ -88,12 +91,20 @@ fn warn_of_processors(client: &Client, is_affected: impl Fn(&String) -> bool) ->
     Ok(())
 }
 
-fn print_risks(rows: Vec<RiskRow>) -> Result<(), Failure> {
+fn print_risks(rows: Vec<ExtendedRiskRow>) -> Result<(), Failure> {
     let mut table = Table::new(&["APPLICATION", "WITHOUT", "WHY", "REMEDY"]);
     for row in rows {
-        table.row([row.stack, listed(row.nodes), row.why, row.remedy].iter().map(|text| cell(text)).collect());
+        let without = describe_losses(&row);
+        table.row([row.base.stack, without, row.base.why, row.base.remedy].iter().map(|text| cell(text)).collect());
     }
     table.print("each application would survive the loss of any one node")
+}
+
+/// Names the nodes and uplinks that a stack needs. An uplink appears as `--lose` takes it.
+fn describe_losses(row: &ExtendedRiskRow) -> String {
+    let uplinks = row.uplinks.iter().map(|site| format!("uplink={site}")).collect();
+    let lists = [row.base.nodes.clone(), uplinks].into_iter().filter(|names| !names.is_empty());
+    lists.map(listed).collect::<Vec<String>>().join(", ")
 }
 
 /// Prints the takeovers that would lose more than the last moments.
@@ -172,6 +183,7 @@ pub(super) fn describe_data(change: &DataChange) -> String {
         DataChange::LOSE => format!("{names} would be lost with {home}: {why}"),
         DataChange::STOP => format!("the services of {names} would stop: {home} would reach too few nodes"),
         DataChange::UNPROTECT => format!("{names} on {home} would lose the standby {other}"),
+        DataChange::CUT_OFF => format!("{names} would stay on {home}, where only its own site reaches it"),
         DataChange::MOVE => format!("{names} would move from {home} to {other}; the services stop meanwhile"),
         _ => format!("{names}: {action}"),
     }
@@ -307,6 +319,14 @@ mod tests {
             bytes(3 << 30)
         );
         assert_eq!(describe_data(&read_lenient(&change)), expected);
+    }
+
+    #[test]
+    fn risk_names_its_uplinks_after_its_nodes() {
+        let describe = |row| describe_losses(&read_lenient(&row));
+        assert_eq!(describe(json!({"nodes": ["oslo"]})), "oslo");
+        assert_eq!(describe(json!({"nodes": [], "uplinks": ["192.0.2.2"]})), "uplink=192.0.2.2");
+        assert_eq!(describe(json!({"nodes": ["oslo"], "uplinks": ["192.0.2.2"]})), "oslo, uplink=192.0.2.2");
     }
 
     #[test]

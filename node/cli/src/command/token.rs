@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_agent::identity::join_line::advise_other_sites;
 use dunlin_api::{CreateToken, ListTokens, RevokeToken, TokenBody, TokenRow};
 
 use super::listing::{fetch, show};
@@ -31,6 +32,9 @@ pub(super) fn run(client: &Client, args: &Token) -> CommandResult {
                 let seed = token.join.rsplit(' ').next().unwrap_or_default();
                 eprintln!("  sudo ./dunlin install --join {seed} --token {}", token.token);
                 eprintln!("or, without systemd:\n  {}", token.join);
+                if let Some(advice) = advise_other_sites(seed) {
+                    eprintln!("{advice}");
+                }
             }
             Ok(write::code(&token.written))
         }

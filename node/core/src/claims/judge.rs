@@ -14,6 +14,7 @@ use dunlin_placement::{
     self as placement, Candidate, HeldPorts, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix,
 };
 
+use super::entries::decide_by_entry;
 use super::rules::{self, ClaimView};
 use super::scheduler::Scheduler;
 use super::stand_in;
@@ -249,7 +250,11 @@ fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current:
         let is_same = other.revision == record.revision || (is_old && other.revision != current.revision);
         // Between a leaving claim and its successor, the rules of the drain decide.
         let is_rival = is_same && (view.is_leaving(node, other) == is_leaving || planted(Bug::DrainedStays));
-        let yields = || rules::yields(&mine, record.phase, &claim(node, other), other.phase, prefer);
+        let yields = || {
+            let theirs = claim(node, other);
+            decide_by_entry(view, &record.replica, &mine, &theirs, other.ready, prefer)
+                .unwrap_or_else(|| rules::yields(&mine, record.phase, &theirs, other.phase, prefer))
+        };
         if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
             return Rivals::Winner(node);
         }

@@ -6,7 +6,7 @@
 //! | module | question |
 //! |---|---|
 //! | `scheduler`, `schedule` | Which replicas need a check, and when? |
-//! | `judge`, `stand_in` | Does an own allocation keep running? |
+//! | `judge`, `stand_in`, `entries` | Does an own allocation keep running? |
 //! | `round`, `plan`, `preempt` | Is it this node's turn to claim a replica that has no owner? |
 //! | `backoff` | How much longer does an overloaded node wait for the claims of others? |
 //! | `admission`, [`ports`] | Does the claim fit here, and with which ports and devices? |
@@ -16,6 +16,7 @@
 
 pub(crate) mod admission;
 mod backoff;
+mod entries;
 pub(crate) mod holddown;
 mod isolation;
 pub(crate) mod judge;

@@ -21,7 +21,7 @@ pub struct MoveIn {
 impl MoveIn {
     /// The origin of the stack, if the project moves in on `node`.
     pub(crate) fn origin(&self, node: NodeId) -> Origin {
-        Origin { node, folder: self.folder.clone(), moved_in_on: Some(node) }
+        Origin { node, folder: self.folder.clone(), moved_in_on: Some(node), knows_sites: false }
     }
 
     /// The homes of the anonymous volumes, if the project moves in on `node`.

@@ -37,6 +37,10 @@ coded_enum! {
         "address-unowned" => AddressUnowned,
         /// The hook of a floating address fails on the node that holds it.
         "address-hook-failed" => AddressHookFailed,
+        /// An entry does not answer for the public zone, or no live node can keep a public name alive.
+        "zone-unserved" => ZoneUnserved,
+        /// The hook of a public name fails, so that name may lead to a dead entry.
+        "zone-hook-failed" => ZoneHookFailed,
         /// A home has an older state of its data than the standby, or other data, so its services do not start.
         "data-diverged" => DataDiverged,
         /// The answering node reaches no majority, so it does not know which host uses data with failover.
@@ -95,6 +99,10 @@ coded_enum! {
         "api-closed" => ApiClosed,
         /// A node cannot renew or replace its own certificate. Peers refuse it once that has expired.
         "node-certificate-stuck" => NodeCertificateStuck,
+        /// A port has closed at a public address, because its replica has moved. The stack's next deploy accepts that.
+        "public-port-closed" => PublicPortClosed,
+        /// Behind a cloud's NAT, a port is open to the internet on hosts without a replica, until the next deploy.
+        "port-exposed" => PortExposed,
         /// Another program listens on a published port, so that port stays closed on its host.
         "port-taken" => PortTaken,
         /// A service publishes port 80 or 443, which HTTP routes need.

@@ -324,6 +324,15 @@ pub enum Request {
         /// The standby. None lets each home choose one.
         standby: Option<NodeId>,
     },
+    /// Sets the level of protection, and names several nodes of which each home chooses one as its standby.
+    ProtectOnAny {
+        /// The volume or folder. None means the cluster.
+        volume: Option<VolumeName>,
+        /// The level.
+        level: ProtectionLevel,
+        /// The nodes.
+        standbys: Vec<NodeId>,
+    },
     /// Makes a node that has a copy the home.
     Promote(Promotion),
     /// Replaces a volume, and the other data in a point of its history, by that point.
@@ -374,6 +383,18 @@ pub enum Request {
         address: core::net::IpAddr,
         /// True to remove it although the ports of a service name it.
         force: bool,
+    },
+    /// Adds a public name that follows the healthy entries, or replaces its hook.
+    AddPublicZone {
+        /// The name, in any letter case and with or without its last dot.
+        zone: String,
+        /// The program that updates the name at a DNS provider. Without one, the entries answer for the zone.
+        hook: Option<String>,
+    },
+    /// Removes a public name.
+    RemovePublicZone {
+        /// The name.
+        zone: String,
     },
     /// Changes a record that holds a sealed value.
     Sealed(SealedEdit),

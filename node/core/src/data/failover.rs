@@ -9,6 +9,7 @@ mod guards;
 mod home;
 pub(crate) mod notices;
 mod takeover;
+pub(crate) mod visitors;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

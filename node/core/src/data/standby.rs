@@ -7,6 +7,7 @@ mod feed;
 pub(crate) mod old_data;
 mod plan;
 mod readiness;
+pub(crate) mod scope;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -88,6 +88,12 @@ fn list_settings(node: &Node) -> Vec<Setting> {
     all.extend(
         view.addressing().floating.iter().map(|(ip, it)| Setting::Address(*ip, Encoded(FloatingAddress::clone(it)))),
     );
-    all.extend(view.copies.protections.iter().map(|(name, it)| Setting::Protection(name.clone(), Encoded(it.clone()))));
+    for (name, protection) in &view.copies.protections {
+        // A restored cluster has other hosts, so it asks for consent again. Version 0.4.0 can read the rest.
+        let mut saved = protection.clone();
+        saved.may_leave_site = false;
+        saved.more_standbys.clear();
+        all.push(Setting::Protection(name.clone(), Encoded(saved)));
+    }
     all
 }

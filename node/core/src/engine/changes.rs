@@ -61,8 +61,9 @@ impl Node {
                 }
             }
             Change::Header(node) => {
-                // Its zone or its version may have changed.
-                if self.voters().voters.contains(&self.me) && zone_of(&self.view, node).is_some() {
+                // Its zone, its site or its version may have changed.
+                let has_zone = zone_of(&self.view, node).is_some() || self.view.default_zone(node).is_some();
+                if self.voters().voters.contains(&self.me) && has_zone {
                     self.majority.schedule_check(now);
                 }
                 self.log_flaps(node, flaps.unwrap_or_default(), wall);
@@ -107,6 +108,9 @@ impl Node {
             Change::Unreadable => self.log_unreadable(id),
             Change::LeftOut => self.log_poisoned(id),
         }
+        if id.kind == Kind::HEADER || id.kind == Kind::ROUTE_SETTINGS {
+            self.scheduler.mark_duplicates(snapshot!(self));
+        }
         self.scheduler.mark_unwanted(snapshot!(self), id);
         self.mark_contested(id);
         self.merges.on_changed(self.gossip.state(), id, self.me);
@@ -139,6 +143,7 @@ impl Node {
         let count = |current: Option<&crate::view::InForce>| current.and_then(|f| f.service.mode.count()).unwrap_or(0);
         self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));
         self.scheduler.mark_own(&self.owned, |record| record.service == *service);
+        self.scheduler.mark_duplicates(snapshot!(self));
         self.jobs.schedule_sweep(now);
         self.crons.mark(service);
         let event = match (&before, &after) {
@@ -263,6 +268,7 @@ impl Node {
         if exposure != self.config.header.exposure {
             self.config.header.exposure = exposure;
             self.republish_header();
+            self.scheduler.mark_duplicates(snapshot!(self));
         }
     }
 
@@ -278,6 +284,7 @@ impl Node {
         header.agent_faults = self.config.header.agent_faults.clone();
         header.exposure = self.config.header.exposure;
         header.taken_ports = self.config.header.taken_ports.clone();
+        header.port_openings = self.config.header.port_openings.clone();
         header.failing_routes = self.config.header.failing_routes.clone();
         header.floating = self.config.header.floating.clone();
         self.network.complete(&mut header);

@@ -34,6 +34,7 @@ impl Node {
         let is_ordinary = self.startup.is_adopted() && !self.failed && !self.left && self.leaving.is_none();
         // A changed own allocation marks its replica or stages a record. The last plan may have marked replicas too.
         let is_done = !self.scheduler.has_marked() && self.owned.staged.is_empty() && !self.is_merge_due();
+        let is_done = is_done && self.revise_port_openings().is_none();
         // The wall clock can jump at any time. Waves and volume homes have no deadline and are checked on every pass.
         let is_timed = !self.scheduler.draining().has_deadline() && self.waves.is_empty() && self.homes.is_settled();
         let awaits_points = self.update_gate.next_deadline().is_some();
@@ -66,6 +67,7 @@ impl Node {
         self.drop_expired_tokens(now, wall);
         self.drop_stale_orders(now, wall);
         self.update_network(now, wall, out);
+        self.update_port_openings();
         self.update_notifier(now, out);
         self.delete_resurrected_records(now);
         self.leave_when_empty(now, wall, out);

@@ -9,7 +9,7 @@ use core::net::Ipv4Addr;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation};
+use dunlin_gossip::model::{AllocId, Allocation, PortOpening};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_network::{NetworkMap, Pools};
@@ -18,7 +18,7 @@ use ipnet::Ipv4Net;
 use super::Node;
 use crate::allocation::OwnAllocation;
 use crate::contract::{Adopted, DriverCommand, NetworkRejection, Output, Outputs, PathReport, Reply};
-use crate::network::{Attachment, Context, Effect, Namespace, Placement, map, registers};
+use crate::network::{Attachment, Context, Effect, Namespace, Placement, map, openings, registers};
 use crate::snapshot::Batch;
 use crate::view::network::subnet_claims;
 
@@ -117,6 +117,22 @@ impl Node {
         self.apply_network_effects(effects, now, wall, out);
         self.follow_network_peers(now);
         self.republish_subnets();
+    }
+
+    /// The port openings that this node has yet to publish, if they have changed.
+    pub(super) fn revise_port_openings(&self) -> Option<Vec<PortOpening>> {
+        if !self.startup.is_adopted() || self.failed || self.leaving.is_some() {
+            return None;
+        }
+        openings::revise(&self.view, &self.config.header)
+    }
+
+    /// Publishes which services have had ports open at this node's public address.
+    pub(super) fn update_port_openings(&mut self) {
+        if let Some(revised) = self.revise_port_openings() {
+            self.config.header.port_openings = revised;
+            self.republish_header();
+        }
     }
 
     fn republish_subnets(&mut self) {

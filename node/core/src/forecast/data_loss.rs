@@ -12,7 +12,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_move::find_obstacle;
-use crate::data::failover::conditions::{has_majority_without, is_armed, is_being_restored};
+use super::paths::Paths;
+use crate::data::failover::conditions::{is_armed, is_being_restored};
+use crate::data::failover::visitors::lacks_live_entry;
 use crate::data::moves::orders::{choose_target, moves_with_drain};
 use crate::text::node_name;
 use crate::view::View;
@@ -37,8 +39,8 @@ pub struct DataChange {
     /// The volumes and folders.
     pub volumes: Vec<String>,
     /// `take-over` (the home is lost, and the standby takes over), `promote` (an operator has to make it do so), `lose`
-    /// (there is no other copy), `stop` (the home loses its lease), `unprotect` (the standby is lost), or `move` (a
-    /// drain takes the data along).
+    /// (there is no other copy), `stop` (the home loses its lease), `unprotect` (the standby is lost), `cut-off` (the
+    /// data stays at a site that is offline), or `move` (a drain takes the data along).
     pub action: String,
     /// The name of their home.
     pub home: String,
@@ -70,6 +72,8 @@ impl DataChange {
     pub const LOSE: &str = "lose";
     /// The action for data whose standby is lost.
     pub const UNPROTECT: &str = "unprotect";
+    /// The action for data that stays in use at a site without an uplink.
+    pub const CUT_OFF: &str = "cut-off";
     /// The action for data that a drain moves.
     pub const MOVE: &str = "move";
 
@@ -91,42 +95,87 @@ fn current_groups(view: &View) -> impl Iterator<Item = (&GroupId, &DataGroup)> {
     groups.filter(|(_, group)| group.members.iter().any(|(name, since)| view.is_home_of(group.home, name, *since)))
 }
 
-/// Lists the data on the nodes that are `gone`, and the data whose standby they are. The data that its
-/// standby takes over gets its new home in `after`.
+/// Lists the data on the nodes that are `gone`, and the data that would not reach its standby or the voters. The data
+/// that its standby takes over gets its new home in `after`.
 pub(super) fn predict_loss(
     view: &View,
     after: &mut View,
     voters: &[NodeId],
     gone: &BTreeSet<NodeId>,
+    paths: &Paths,
 ) -> Vec<DataChange> {
     let mut changes = Vec::new();
     for node in gone {
-        let here = view.volumes().iter().filter(|(_, home)| home.node == *node && !home.vacant && !is_superseded(home));
-        let lost = here.filter(|(name, _)| view.group_of(name).is_none() && !is_cache_of_group(view, *node, name));
-        let volumes: Vec<String> = lost.map(|(name, _)| name.to_string()).collect();
-        if !volumes.is_empty() {
-            let action = DataChange::LOSE.to_string();
-            changes.push(DataChange { volumes, action, home: node_name(view, *node), ..DataChange::default() });
-        }
+        changes.extend(list_uncopied(view, *node, DataChange::LOSE));
     }
-    let has_majority = has_majority_without(view, voters, |node| gone.contains(&node));
+    let has_majority = |node: NodeId| paths.has_majority(view, voters, gone, node);
     for (id, group) in current_groups(view) {
         let is_armed = is_armed(view, *id, group) || planted(Bug::UnarmedCalledSafe);
         let is_last_copy = !view.is_up(group.home) && group.standby.is_some_and(|node| gone.contains(&node));
+        let has_entry = !lacks_live_entry(view, group, |node| gone.contains(&node));
+        let is_certain =
+            is_armed && has_entry && group.standby.is_some_and(has_majority) && !is_being_restored(view, group);
+        let is_separated = group.standby.is_some_and(|node| !paths.are_connected(group.home, node));
         if gone.contains(&group.home) || is_last_copy {
             let mut change = judge_standby(view, group, gone);
-            let is_certain = is_armed && has_majority && !is_being_restored(view, group);
             if is_certain && change.action == DataChange::PROMOTE && take_over(after, group) {
                 change.action = DataChange::TAKE_OVER.to_string();
             }
             changes.push(change);
-        } else if is_armed && !has_majority {
-            changes.push(DataChange::of_group(view, group, DataChange::STOP));
-        } else if group.standby.is_some_and(|node| gone.contains(&node)) {
+        } else if is_armed && !has_majority(group.home) {
+            let change = judge_standby(view, group, gone);
+            if is_certain && is_separated && change.action == DataChange::PROMOTE && take_over(after, group) {
+                stop_on_home(view, after, group);
+                changes.push(DataChange { action: DataChange::TAKE_OVER.to_string(), ..change });
+            } else {
+                changes.push(DataChange::of_group(view, group, DataChange::STOP));
+            }
+        } else if is_separated || group.standby.is_some_and(|node| gone.contains(&node)) {
             changes.push(DataChange::of_group(view, group, DataChange::UNPROTECT));
         }
     }
     changes
+}
+
+/// Removes the allocations that use a group's data on its home, which is up but has lost the lease.
+fn stop_on_home(view: &View, after: &mut View, group: &DataGroup) {
+    let set = view.data_set(group.home, group.members.keys());
+    for (node, id, _) in set.services.iter().flat_map(|key| view.of_service(key)) {
+        if node == group.home {
+            after.set_allocation(node, id, None);
+        }
+    }
+}
+
+/// Lists the data that stays in use on the nodes that are `cut_off`. It omits data that `changes` stop or take over.
+pub(super) fn list_cut_off(view: &View, cut_off: &BTreeSet<NodeId>, changes: &[DataChange]) -> Vec<DataChange> {
+    let mut staying = Vec::new();
+    if cut_off.is_empty() {
+        return staying;
+    }
+
+    let ended = changes.iter().filter(|change| change.action != DataChange::UNPROTECT);
+    let ended: BTreeSet<&String> = ended.flat_map(|change| &change.volumes).collect();
+    for (_, group) in current_groups(view).filter(|(_, group)| cut_off.contains(&group.home)) {
+        if !group.members.keys().any(|name| ended.contains(&name.to_string())) {
+            staying.push(DataChange::of_group(view, group, DataChange::CUT_OFF));
+        }
+    }
+    for node in cut_off {
+        staying.extend(list_uncopied(view, *node, DataChange::CUT_OFF));
+    }
+    staying
+}
+
+/// The data on a node that has no standby, as a change with this action.
+fn list_uncopied(view: &View, node: NodeId, action: &str) -> Option<DataChange> {
+    let here = view.volumes().iter().filter(|(_, home)| home.node == node && !home.vacant && !is_superseded(home));
+    let uncopied = here.filter(|(name, _)| view.group_of(name).is_none() && !is_cache_of_group(view, node, name));
+    let volumes: Vec<String> = uncopied.map(|(name, _)| name.to_string()).collect();
+    if volumes.is_empty() {
+        return None;
+    }
+    Some(DataChange { volumes, action: action.to_string(), home: node_name(view, node), ..DataChange::default() })
 }
 
 /// True if the promotion of a group would start the services of a folder without it.

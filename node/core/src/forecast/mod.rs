@@ -9,13 +9,17 @@ pub(crate) mod host_paths;
 pub(crate) mod images;
 pub(crate) mod journals;
 pub(crate) mod misses;
+mod partition;
+mod paths;
 mod plan;
 pub(crate) mod ports;
 mod reach;
 mod survival;
 mod together;
 mod turns;
+mod uplinks;
 mod urls;
+mod visitors;
 mod whatif;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -39,6 +43,7 @@ use serde::{Deserialize, Serialize};
 pub use survival::{Risk, Survival, list_critical_nodes};
 pub use together::may_have_notes;
 use turns::StopFirstQueue;
+pub use uplinks::list_critical_uplinks;
 pub use urls::{AddressMove, UrlChange};
 pub use whatif::{Change, Supposed, suppose};
 

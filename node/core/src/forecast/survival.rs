@@ -11,15 +11,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::data_loss::DataChange;
+use super::paths::{Partition, list_relays};
+use super::visitors::list_serving_entries;
 use super::{Move, UrlChange, reach};
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::data::failover::conditions::{Unarmed, find_standby, is_armed, is_being_restored};
 use crate::http::routes;
 use crate::lease::terms::LEASE;
+use crate::public_zone::find_keeper;
 use crate::view::View;
 
 /// The time until other nodes start the replicas of a silent host that need no lease, in seconds.
 const DETECTION: u64 = 4;
+/// How many entries are supposed lost in turn. They all fail alike, so the rest would only lengthen a list of names.
+const MAX_CRITICAL_ENTRIES: usize = 3;
 
 /// The predicted effect on one stack.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -52,6 +57,9 @@ pub(super) struct Effects<'a> {
     pub(super) moves: &'a [Move],
     pub(super) urls: &'a [UrlChange],
     pub(super) data: &'a [DataChange],
+    pub(super) partition: Option<Partition>,
+    /// The risks from lost entries, relays and uplinks.
+    pub(super) site_risks: &'a [(StackName, Risk)],
 }
 
 /// The stacks whose services use some of this data.
@@ -93,6 +101,32 @@ fn is_down(view: &View, key: &ServiceKey, mode: Mode) -> bool {
             .any(|(node, _, alloc)| view.is_up(node) && (alloc.ready || alloc.phase == Phase::Exited))
 }
 
+/// The risk for data that a partition would stop, keep from its takeover, or hide from visitors.
+fn judge_partitioned_data(view: &View, voters: &[NodeId], change: &DataChange, partition: Partition) -> Option<Risk> {
+    let DataChange { home, other, why, .. } = change;
+    let first = change.volumes.first()?;
+    let group = view.group_of(&VolumeName(first.clone()));
+    let is_armed = group.is_some_and(|(id, group)| is_armed(view, id, group));
+    let is_standby_apart =
+        group.is_some_and(|(_, it)| it.standby.is_some_and(|to| view.sites().are_apart(it.home, to)));
+    let cause = partition.cause();
+    let stays = format!("{first} would stay on {home}, which visitors would not reach");
+    let (why, remedy) = match change.action.as_str() {
+        DataChange::STOP => (format!("{home} would lose the lease of {first} {cause}"), partition.data_remedy(first)),
+        DataChange::PROMOTE if is_armed && why.is_empty() && partition == Partition::Relay => {
+            (format!("{other} could not take {first} over {cause}"), "add a second public node".to_string())
+        }
+        DataChange::CUT_OFF if !is_standby_apart => {
+            (stays, format!("dunlin volume protect failover {first} --on NODE # a node at another site"))
+        }
+        DataChange::CUT_OFF if is_armed => (stays, "add a node at a third site".to_string()),
+        DataChange::CUT_OFF if change.wants_failover => explain_unarmed(view, voters, first),
+        DataChange::CUT_OFF => (stays, format!("dunlin volume protect failover {first}")),
+        _ => return None,
+    };
+    Some(Risk { why, remedy })
+}
+
 fn judge_data(view: &View, voters: &[NodeId], change: &DataChange) -> Option<Risk> {
     let DataChange { home, other, why, .. } = change;
     let first = change.volumes.first()?;
@@ -114,8 +148,12 @@ fn judge_data(view: &View, voters: &[NodeId], change: &DataChange) -> Option<Ris
 /// Judges each stack that a loss affects, or that is down without it.
 pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Vec<Survival> {
     let mut stacks: BTreeMap<&StackName, Survival> = BTreeMap::new();
+    for (stack, risk) in effects.site_risks {
+        stacks.entry(stack).or_default().risks.push(risk.clone());
+    }
     for change in effects.data {
-        let risk = judge_data(view, voters, change);
+        let risk = effects.partition.and_then(|partition| judge_partitioned_data(view, voters, change, partition));
+        let risk = risk.or_else(|| judge_data(view, voters, change));
         let is_takeover = change.action == DataChange::TAKE_OVER;
         for stack in find_users(view, &change.volumes).into_iter().filter(|_| is_takeover || risk.is_some()) {
             let row = stacks.entry(stack).or_default();
@@ -127,9 +165,9 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
         }
     }
     let refusals = routes::list_refusals(view, &routes::resolve(view));
-    let has_data_risk: BTreeSet<&StackName> =
+    let has_risk: BTreeSet<&StackName> =
         stacks.iter().filter(|(_, row)| !row.risks.is_empty()).map(|(stack, _)| *stack).collect();
-    for (key, current) in view.services().iter().filter(|(key, _)| !has_data_risk.contains(&key.stack)) {
+    for (key, current) in view.services().iter().filter(|(key, _)| !has_risk.contains(&key.stack)) {
         let name = key.to_string();
         let mut moves = effects.moves.iter().filter(|it| it.replica.rsplit_once('.').is_some_and(|it| it.0 == name));
         let is_interrupted = effects.interrupted.contains(key) && current.service.mode.job().is_none();
@@ -176,6 +214,8 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
 
 /// The nodes whose loss is enough to find each stack that would not survive the loss of some node: the homes of data
 /// and the standbys of those that are down, the voters, the owners of floating addresses, and a host of each service.
+/// With several sites, also a relay, a few entries, a keeper of each public name, and an entry among the hosts of each
+/// service.
 #[must_use]
 pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
     let standbys = view.data_groups().values().filter(|group| !view.is_up(group.home)).filter_map(|it| it.standby);
@@ -184,5 +224,17 @@ pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
         view.of_service(key).find(|(node, _, alloc)| alloc.ready && view.is_up(*node)).map(|(node, ..)| node)
     });
     let owners = crate::network::open_ports::OpenPorts::new(view).owners.into_values();
-    homes.chain(hosts).chain(owners).chain(voters.iter().copied()).filter(|node| view.is_up(*node)).collect()
+    let mut nodes: BTreeSet<NodeId> = homes.chain(hosts).chain(owners).chain(voters.iter().copied()).collect();
+
+    if !view.sites().is_empty() {
+        nodes.extend(list_relays(view).next());
+        nodes.extend(list_serving_entries(view).take(MAX_CRITICAL_ENTRIES));
+        nodes.extend(view.public_zones().filter_map(|zone| find_keeper(view, zone)));
+        for key in view.services().keys() {
+            let mut ready = view.of_service(key).filter(|(.., alloc)| alloc.ready).map(|(node, ..)| node);
+            nodes.extend(ready.find(|node| view.is_up(*node) && view.sites().is_entry(*node)));
+        }
+    }
+    nodes.retain(|node| view.is_up(*node));
+    nodes
 }

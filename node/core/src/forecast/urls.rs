@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Move;
+use super::visitors::{Clients, PublicUrls, Visitors};
 use crate::http::routes;
 use crate::network::open_ports::{OpenPorts, ServicePort};
 use crate::text::{listed, node_name, replica_text};
@@ -148,14 +149,15 @@ fn new_places(view: &View, old: &ServicePort<'_>, new: &ServicePort<'_>) -> Vec<
 /// Predicts the effect of lost and drained nodes on fixed ports. `after` lacks the allocations that `moves` replace.
 ///
 /// A port with a floating address is judged at that address. Any other is judged at each node that goes away, and at
-/// the hosts of its replicas.
+/// the hosts of its replicas. In a cluster with entries, [`Visitors`] judges the public names and addresses.
 pub(super) fn predict(
     view: &View,
     mut after: View,
     gone: &BTreeSet<NodeId>,
     interrupted: &BTreeSet<ServiceKey>,
     moves: &[Move],
-) -> (Vec<UrlChange>, Vec<AddressMove>) {
+    clients: Clients,
+) -> (Vec<UrlChange>, Vec<AddressMove>, PublicUrls) {
     add_successors(view, &mut after, moves);
     let open_before = OpenPorts::new(view);
     let mut open_after = OpenPorts::new(&after);
@@ -166,6 +168,10 @@ pub(super) fn predict(
         if candidates.contains(owner) {
             continue;
         }
+        // The owner of a private address keeps it while its site is offline.
+        if clients == Clients::Outside && open_before.is_private(*address) {
+            continue;
+        }
         match candidates.first() {
             Some(next) => open_after.owners.insert(*address, *next),
             None => open_after.owners.remove(address),
@@ -174,13 +180,21 @@ pub(super) fn predict(
         candidates.sort_unstable();
         addresses.push(AddressMove { address: address.to_string(), from: node_name(view, *owner), candidates });
     }
+    let mut visitors = Visitors::new(&open_before, &open_after);
     let mut urls = Vec::new();
     for (key, current) in view.services() {
         let spec = &current.service.spec;
         let ports = open_before.of(key, spec).zip(open_after.of(key, spec));
         for (old, new) in ports.filter(|(old, _)| old.spec.published.is_some() && !old.hosts.is_empty()) {
             let instead = new.hosts.keys().next().and_then(|host| new.best(*host));
-            for (at, is_still_open) in judge_addresses(&old, &new, gone) {
+            let mut judged = match clients {
+                Clients::All => judge_addresses(&old, &new, gone),
+                Clients::Outside => BTreeMap::new(),
+            };
+            if let Some(visitors) = &mut visitors {
+                visitors.judge_port(key, spec, &old, &new, &mut judged);
+            }
+            for (at, is_still_open) in judged {
                 let returns = is_still_open && !new.hosts.is_empty();
                 if !returns || interrupted.contains(key) {
                     let instead = instead.filter(|_| !returns).map(|at| new.url(at));
@@ -189,8 +203,9 @@ pub(super) fn predict(
             }
         }
     }
-    urls.extend(predict_routes(view, &open_after, gone, interrupted, moves));
-    (urls, addresses)
+    urls.extend(predict_routes(view, &open_after, gone, interrupted, moves, clients, visitors.as_mut()));
+    let public = visitors.map(|it| it.found).unwrap_or_default();
+    (urls, addresses, public)
 }
 
 /// dunlin does not know where a name points. It assumes a floating address if there is one, and else the lost node.
@@ -200,16 +215,23 @@ fn predict_routes(
     gone: &BTreeSet<NodeId>,
     interrupted: &BTreeSet<ServiceKey>,
     moves: &[Move],
+    clients: Clients,
+    mut visitors: Option<&mut Visitors<'_>>,
 ) -> Vec<UrlChange> {
-    let has_entry = !open_after.owners.is_empty() || gone.iter().all(|node| open_after.view.is_up(*node));
+    let has_local_proxy = !open_after.owners.is_empty() || gone.iter().all(|node| open_after.view.is_up(*node));
     let placed = moves.iter().filter(|change| !change.lacks_place());
     let placed: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect();
     let mut urls = Vec::new();
     for joined in routes::resolve(view).into_iter().filter(|joined| joined.refusal.is_none()) {
+        let has_proxy = match &mut visitors {
+            Some(visitors) if joined.route.host.is_public() => visitors.judge_name(joined.service, &joined.route.url()),
+            _ if clients == Clients::Outside => continue,
+            _ => has_local_proxy,
+        };
         let needed = joined.auth_servers.iter().map(|(_, server)| *server).chain([joined.service]);
         let lost: Vec<String> = needed.filter(|key| interrupted.contains(*key)).map(ToString::to_string).collect();
-        if !has_entry || !lost.is_empty() {
-            let returns = has_entry && lost.iter().all(|service| placed.contains(service.as_str()));
+        if !has_proxy || !lost.is_empty() {
+            let returns = has_proxy && lost.iter().all(|service| placed.contains(service.as_str()));
             urls.push(UrlChange {
                 service: joined.service.to_string(),
                 url: joined.route.url(),

@@ -11,6 +11,7 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot,
+    StackName,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_placement::preempt::Preemption;
@@ -18,13 +19,16 @@ use dunlin_placement::{ConstraintSet, WaitingReplica};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::data_loss::{DataChange, move_protected, predict_loss};
+use super::data_loss::{DataChange, list_cut_off, move_protected, predict_loss};
+use super::paths::Paths;
 use super::survival::{self, Effects, Survival};
 use super::turns::{StopFirstQueue, queue_kept};
+use super::uplinks::{join_sides, select_sites};
 use super::urls::{self, AddressMove, UrlChange};
+use super::visitors::Clients;
 use super::{
-    Headroom, Move, QueuedReplica, empty_ledger, has_majority, headroom, keep_old_revisions, place_all, refusals,
-    take_leaseless, untaken, waiting,
+    Headroom, Move, QueuedReplica, empty_ledger, has_majority, headroom, keep_old_revisions, partition, place_all,
+    refusals, take_leaseless, untaken, waiting,
 };
 use crate::claims::rebalance::plan_moves;
 use crate::contract::{Rejection, RequestRejection};
@@ -40,7 +44,7 @@ const MAX_NEW: u32 = 1_000;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
-    /// These nodes die: `node=a,b`, `zone=z`, or any other label.
+    /// These nodes die: `node=a,b`, `zone=z`, or any other label. With `uplink=a`, the site of node `a` goes offline.
     Lose(String),
     /// These nodes are drained.
     Drain(String),
@@ -65,7 +69,7 @@ pub enum Change {
 /// The predicted effect of the changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Supposed {
-    /// Nodes that would be gone, or drained.
+    /// Nodes that would be gone, drained, or cut off from visitors.
     pub gone: Vec<String>,
     /// The replicas that would move or find no node. Replicas that already wait are listed only if they could start.
     pub changes: Vec<Move>,
@@ -91,6 +95,14 @@ pub struct Supposed {
     pub headroom: Headroom,
 }
 
+/// The nodes that the changes affect, and the paths that are left.
+struct Scenario {
+    gone: BTreeSet<NodeId>,
+    drained: BTreeSet<NodeId>,
+    added: Vec<NodeId>,
+    paths: Paths,
+}
+
 /// Predicts the effect of changes to the cluster.
 ///
 /// # Errors
@@ -100,9 +112,13 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     let mut gone = BTreeSet::new();
     let mut drained = BTreeSet::new();
     let mut added = Vec::new();
+    let mut offline = BTreeSet::new();
     for change in changes {
         match change {
-            Change::Lose(which) => gone.extend(select_nodes(view, which)?),
+            Change::Lose(which) => match select_sites(view, which)? {
+                Some(sites) => offline.extend(sites),
+                None => gone.extend(select_nodes(view, which)?),
+            },
             Change::Drain(which) => drained.extend(select_nodes(view, which)?),
             Change::Add { like, count } => added.extend(add(&mut after, like, *count, added.len())?),
             Change::Label { node, label, value } => set_labels(&mut after, node, label, value)?,
@@ -116,15 +132,46 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
         after.set_orders(*node, Some(NodeOrders { drain, ..view.orders_of(*node).clone() }));
     }
     end_unsuited(&mut after);
+
+    let has_visitors_to_lose = !offline.is_empty() && !view.sites().entries().is_empty();
+    let scenario = Scenario { gone, drained, added, paths: Paths::new(view, &after, offline) };
+    if !has_visitors_to_lose {
+        return Ok(predict(view, after, voters, &scenario, Clients::All).0);
+    }
+    let (running, _) = predict(view, after.clone(), voters, &scenario, Clients::All);
+    let (outside, public) = predict(view, after, voters, &scenario, Clients::Outside);
+    Ok(join_sides(running, outside, &public))
+}
+
+/// Predicts what these clients would see. `after` has the changes already. Also returns the stacks with a public URL.
+fn predict(
+    view: &View,
+    mut after: View,
+    voters: &[NodeId],
+    scenario: &Scenario,
+    clients: Clients,
+) -> (Supposed, BTreeSet<StackName>) {
+    let Scenario { gone, drained, added, paths } = scenario;
+    let mut cut_off = BTreeSet::new();
+    if clients == Clients::Outside {
+        let nodes = view.sites().iter().map(|(node, _)| node);
+        cut_off.extend(nodes.filter(|node| paths.is_offline(*node) && after.is_up(*node)));
+    }
+    for node in &cut_off {
+        after.set_member(*node, MemberState::Down);
+    }
+    let lost = gone | &cut_off;
+
     end_without_majority(&mut after, voters);
-    let mut data = predict_loss(view, &mut after, voters, &gone);
-    data.extend(move_protected(view, &mut after, &drained));
+    let mut data = predict_loss(view, &mut after, voters, gone, paths);
+    data.extend(list_cut_off(view, &cut_off, &data));
+    data.extend(move_protected(view, &mut after, drained));
     // Compute this before removing the other drained replicas. They run until their successors are ready, so they never
     // leave a DNS name without replicas.
     let names_empty = names_empty(view, &after);
     let interrupted = urls::interrupted(view, &after);
     let leaving = end_leaving(&mut after);
-    let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added);
+    let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added.clone());
     let stay = moves.iter().filter(|change| change.action == "stay");
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect_set();
     for (node, id, alloc) in leaving {
@@ -134,13 +181,23 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
-    let (urls, addresses) =
-        urls::predict(view, after, &(&gone | &drained), &with_dependents(view, &interrupted, &moves), &moves);
-    let effects = Effects { interrupted: &interrupted, moves: &moves, urls: &urls, data: &data };
-    let applications = if gone.is_empty() { Vec::new() } else { survival::judge(view, voters, &effects) };
-    Ok(Supposed {
-        applications,
-        gone: gone.iter().chain(&drained).map(|node| node_name(view, *node)).collect(),
+    let partition_risks = partition::find_risks(&after, voters, &lost, paths, &moves);
+    let (urls, addresses, mut public) =
+        urls::predict(view, after, &(&lost | drained), &with_dependents(view, &interrupted, &moves), &moves, clients);
+    public.risks.extend(partition_risks);
+
+    let effects = Effects {
+        interrupted: &interrupted,
+        moves: &moves,
+        urls: &urls,
+        data: &data,
+        partition: paths.partition,
+        site_risks: &public.risks,
+    };
+    let has_loss = !gone.is_empty() || paths.partition.is_some();
+    let supposed = Supposed {
+        applications: if has_loss { survival::judge(view, voters, &effects) } else { Vec::new() },
+        gone: lost.iter().chain(drained).map(|node| node_name(view, *node)).collect(),
         moves: moves.len() - unplaceable,
         unplaceable,
         names_empty,
@@ -150,7 +207,8 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
         data,
         headroom,
         changes: moves,
-    })
+    };
+    (supposed, public.stacks)
 }
 
 /// These services, and all that depend on one that would start again, directly or not.
@@ -330,7 +388,7 @@ fn select_nodes(view: &View, which: &str) -> Result<Vec<NodeId>, RequestRejectio
     Ok(found)
 }
 
-fn node_named(view: &View, text: &str) -> Result<NodeId, RequestRejection> {
+pub(super) fn node_named(view: &View, text: &str) -> Result<NodeId, RequestRejection> {
     let means = |(id, known): &(&NodeId, &crate::view::KnownNode)| {
         known.state != Some(MemberState::Left)
             && (id.to_string() == text || known.header.as_ref().is_some_and(|h| h.name.as_str() == text))

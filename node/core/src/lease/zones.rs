@@ -39,6 +39,16 @@ pub(crate) fn find_crowded<Z: Ord>(voters: &[NodeId], fit: &[NodeId], zone_of: i
     voters.iter().copied().rfind(|voter| seats.get(&zone_of(*voter)) > Some(&minority))
 }
 
+/// The voter that an even list drops: one of a zone with the most voters, and no entry if possible.
+pub(crate) fn choose_surplus<Z: Ord>(
+    voters: &[NodeId],
+    zone_of: impl Fn(NodeId) -> Z,
+    is_entry: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let seats = count_by_zone(voters, &zone_of);
+    voters.iter().copied().max_by_key(|voter| (seats.get(&zone_of(*voter)).copied(), !is_entry(*voter)))
+}
+
 #[cfg(test)]
 mod tests {
     use dunlin_gossip::model::VoterList;
@@ -60,6 +70,14 @@ mod tests {
             }
         }
         panic!("the voters of {zones} keep changing");
+    }
+
+    #[test]
+    fn even_list_drops_a_voter_of_the_fullest_zone_and_keeps_its_entries() {
+        let voters = [0, 1, 2, 3].map(|n| NodeId([n; 16]));
+        let is_entry = |node| node == voters[3];
+        assert_eq!(choose_surplus(&voters, |NodeId([n, ..])| n.max(1), is_entry), Some(voters[1]));
+        assert_eq!(choose_surplus(&voters, |node| node, is_entry), Some(voters[2]));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use dunlin_network::{NetworkMap, is_behind_nat};
 use dunlin_placement::{ConstraintSet, value_error};
 use ipnet::IpNet;
 
+use super::nat::is_nat_entry;
 use crate::contract::AddressRejection;
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
@@ -145,16 +146,26 @@ pub(crate) fn add(
         warnings.push(format!("{address} is public, so {rule}"));
     } else if let Some(node) = candidate_behind_nat(view, address, options) {
         warnings.push(format!("{address} counts as public, because {} is behind NAT: {rule}", node_name(view, node)));
+    } else if options.is_routed && may_own(view, address, options).any(|node| is_nat_entry(view, node)) {
+        let rule = "only ports that name it, or have `x-dunlin.publish: public`, admit public clients";
+        warnings.push(format!("a cloud's NAT may lead to {address}, so {rule}"));
+        if view.stacks().keys().any(|stack| view.predates_sites(stack)) {
+            warnings
+                .push(format!("stacks that predate the sites admit all clients at {address} until their next deploy"));
+        }
     }
     Ok((Vec::from([(RecordId::floating_address(address), Some(codec::encode(options)))]), warnings))
+}
+
+/// True for an absolute path that Linux accepts, without control characters.
+pub(crate) fn is_valid_hook(hook: &str) -> bool {
+    hook.starts_with('/') && hook.len() <= MAX_HOOK && !hook.contains(char::is_control)
 }
 
 fn check_options(options: &FloatingAddress) -> Result<(), AddressRejection> {
     match &options.hook {
         None if options.is_routed => return Err(AddressRejection::MissingHook),
-        Some(hook) if !hook.starts_with('/') || hook.len() > MAX_HOOK || hook.contains(char::is_control) => {
-            return Err(AddressRejection::InvalidHook);
-        }
+        Some(hook) if !is_valid_hook(hook) => return Err(AddressRejection::InvalidHook),
         None | Some(_) => {}
     }
     if options.constraints.len() > MAX_CONSTRAINTS {

@@ -11,7 +11,7 @@ use dunlin_gossip::model::{
 use dunlin_network::http::{HTTP, HTTPS, HttpMap};
 use dunlin_network::{IngressMap, Publication, VXLAN_PORT};
 
-use super::floating;
+use super::{floating, nat};
 use crate::http::upstreams;
 use crate::view::View;
 
@@ -47,6 +47,7 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
         map.floating.insert(*address, floating::may_own(view, *address, options).collect());
         map.behind_nat.extend(floating::candidate_behind_nat(view, *address, options).map(|_| *address));
     }
+    nat::complete_map(view, &mut map);
     map.ownership = floating::ownership(view);
     map.bindings = list_own_bindings(view);
     if !map.ports.is_empty() {

@@ -40,7 +40,7 @@ fn host(view: &View, node: NodeId, known: &KnownNode) -> Option<Host> {
     Some(Host {
         name: header.name.clone(),
         service_address: header.service_address,
-        addresses: header.addresses.iter().map(core::net::SocketAddr::ip).collect(),
+        addresses: header.list_dial_addresses().iter().map(core::net::SocketAddr::ip).collect(),
         tunnel: header.network.as_ref().map(|network| network.tunnel),
         subnets,
         lost_subnets,

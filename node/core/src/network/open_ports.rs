@@ -11,11 +11,12 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, Phase, Port, PortSpec, Protocol, PublishedPort, Reach, ServiceKey, ServiceSpec, TakenPort, is_public,
+    Allocation, Phase, Port, PortSpec, Protocol, PublishScope, PublishedPort, Reach, ServiceKey, ServiceSpec,
+    TakenPort, is_public,
 };
 use dunlin_network::{Listener, NetworkMap, PortSurvey};
 
-use super::{floating, map};
+use super::{floating, map, nat};
 use crate::view::View;
 use crate::view::headers::header_of;
 
@@ -165,7 +166,8 @@ impl<'a> ServicePort<'a> {
             })
     }
 
-    /// A live host's own addresses at which the port is open, the most useful first. Loopback addresses come last.
+    /// A live host's addresses at which the port is open, the most useful first. The public address of a cloud's NAT
+    /// comes first, and loopback addresses come last.
     pub(crate) fn on_host(&self, node: NodeId) -> Vec<SocketAddr> {
         let Some(header) = header_of(self.all.view, node).filter(|_| self.all.view.is_up(node)) else {
             return Vec::new();
@@ -178,13 +180,59 @@ impl<'a> ServicePort<'a> {
             open.extend(addresses.into_iter().map(|address| SocketAddr::new(address, port.number)));
         }
         open.sort_by_key(|at| (at.ip().is_loopback(), at.ip() != header.service_address, is_public(at.ip()), at.ip()));
+
+        let mapped = open.iter().find_map(|at| {
+            let outside = nat::find_public_address(self.all.view, node, at.ip())?;
+            Some(SocketAddr::new(outside, at.port()))
+        });
+        if let Some(mapped) = mapped
+            && !open.contains(&mapped)
+            && !self.survey.as_ref().is_some_and(|survey| survey.is_private_only(node))
+        {
+            open.insert(0, mapped);
+        }
         open
     }
 
-    /// The best address for a client of node `me`: a floating one, else that node's, else a replica's host's.
+    /// The address at which the internet reaches the port on a host.
+    pub(crate) fn find_public_on(&self, node: NodeId) -> Option<SocketAddr> {
+        if !self.all.view.sites().is_entry(node) {
+            return None;
+        }
+        self.on_host(node).into_iter().find(|at| is_public(at.ip()))
+    }
+
+    /// One address for each host on which the internet reaches the port. The hosts of its replicas come first.
+    pub(crate) fn list_public(&self) -> impl Iterator<Item = SocketAddr> {
+        let others = self.all.view.sites().entries().keys().filter(|node| !self.hosts.contains_key(*node));
+        self.hosts.keys().chain(others).filter_map(|node| self.find_public_on(*node))
+    }
+
+    /// The addresses behind a cloud's NAT at which the port admits the internet only until its stack's next deploy.
+    pub(crate) fn list_unrestricted(&self) -> Vec<SocketAddr> {
+        let (Some(survey), Some(NetworkMap { ingress, .. })) = (&self.survey, &self.all.map) else { return Vec::new() };
+        let Some(publication) = survey.publications().iter().find(|it| it.service == *self.key) else {
+            return Vec::new();
+        };
+        if publication.scope == PublishScope::Public || !ingress.unrestricted.contains(self.key) {
+            return Vec::new();
+        }
+
+        let mut addresses = self.floating();
+        addresses.retain(|at| ingress.nat_floating.contains(&at.ip()) && !publication.host_ips.contains(&at.ip()));
+        let neighbours = ingress.nat_entries.iter().filter(|node| !self.hosts.contains_key(*node));
+        addresses.extend(neighbours.filter_map(|node| self.find_public_on(*node)));
+        addresses
+    }
+
+    /// The best address for a client of node `me`: a floating one, else a public one, else that node's, else a
+    /// replica's host's.
     pub(crate) fn best(&self, me: NodeId) -> Option<SocketAddr> {
         if let Some(floating) = self.floating().first() {
             return Some(*floating);
+        }
+        if let Some(public) = self.find_public_on(me).or_else(|| self.list_public().next()) {
+            return Some(public);
         }
         let nodes = [me].into_iter().chain(self.hosts.keys().copied());
         let mut firsts = nodes.filter_map(|node| self.on_host(node).first().copied());

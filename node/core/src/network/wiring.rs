@@ -12,11 +12,14 @@ use crate::allocation::OwnAllocation;
 use crate::view::network::subnet_claims;
 
 impl Network {
-    /// Reads the subnets from the previous boot's header on disk, and puts them into the new header.
+    /// Copies the subnets and port openings from the previous boot's header on disk into the new header.
     pub(crate) fn load(state: &State, me: NodeId, header: &mut NodeHeader) -> Self {
         let before = state.value(&RecordId::header(me)).and_then(Record::header);
         let mut network = Self::new(subnet_claims(before.map(|header| &**header)).to_vec());
         network.complete(header);
+        if let Some(before) = before {
+            header.port_openings.clone_from(&before.port_openings);
+        }
         network
     }
 

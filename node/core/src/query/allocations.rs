@@ -144,7 +144,7 @@ fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Op
         revision: alloc.revision.to_string(),
         image: find_image(view, &alloc.replica, alloc.revision),
         epoch: alloc.epoch.0,
-        endpoint: ports::endpoints(view, alloc),
+        endpoint: ports::endpoints(view, at, alloc),
         network_address: alloc.address.filter(|_| alloc.holds_resources()).map(|address| address.to_string()),
         closed_addresses: ports::closed_addresses(view, at, alloc),
         cpu_reserved_milli: reservation.cpu_milli,

@@ -19,11 +19,11 @@ use serde::Serialize;
 pub use tables::{Rows, RowsByTopic, Tables, Topic};
 
 use super::allocations::{allocation_row, finished_rows, waiting_replicas, waiting_row};
-use super::{
-    ExtendedAllocationRow, ProblemRow, count_replicas, miss, node_row, problems, rollouts, service_row, stack_row,
-};
+use super::node_sites::extended_node_row;
+use super::{ExtendedAllocationRow, ProblemRow, count_replicas, miss, problems, rollouts, service_row, stack_row};
 use crate::engine::Node;
 use crate::journal::Touched;
+use crate::view::Sites;
 
 /// The most allocations in one step, which then takes well under a millisecond.
 const ALLOCATIONS_PER_STEP: usize = 64;
@@ -79,6 +79,8 @@ pub struct Feed {
     unsettled: BTreeSet<ServiceKey>,
     /// The services whose new revision waited for a dependency when their rows were built.
     held_back: BTreeSet<ServiceKey>,
+    /// The sites that the rows of the nodes show.
+    sites: Sites,
     stale_allocations: BTreeSet<(NodeId, AllocId)>,
     stale: BTreeSet<Subject>,
 }
@@ -118,6 +120,7 @@ impl Feed {
         for id in touched.nodes {
             self.mark_node(node, id);
         }
+        self.mark_sites(node);
         let global = view.services().iter().filter(|(_, current)| current.service.mode.is_global());
         self.stale.extend(global.map(|(service, _)| Subject::Service(service.clone())));
         self.mark_unsettled(node);
@@ -141,6 +144,7 @@ impl Feed {
         self.stale_allocations.extend(self.allocations.iter().map(|(id, (at, _))| (*at, *id)));
         self.stale.extend(self.keys.keys().cloned());
         view.nodes().keys().for_each(|id| self.mark_node(node, *id));
+        self.mark_sites(node);
         self.stale.extend(view.services().keys().cloned().map(Subject::Service));
         self.stale.extend(view.stacks().keys().cloned().map(Subject::Stack));
         self.stale.extend([Subject::Conflicts, Subject::Targets]);
@@ -161,8 +165,19 @@ impl Feed {
         let known = node.view().nodes().get(&id);
         self.stale_allocations
             .extend(known.iter().flat_map(|known| known.allocations.keys()).map(|alloc| (id, *alloc)));
+        let openings = known.and_then(|known| known.stated()).into_iter().flat_map(|header| &header.port_openings);
+        self.stale.extend(openings.map(|opening| Subject::Service(opening.service.clone())));
         self.stale.extend([Subject::Node(id), Subject::Addresses, Subject::Ports, Subject::Networks, Subject::Data]);
         self.stale.insert(Subject::Agents);
+    }
+
+    /// Marks all nodes if the sites have changed, because one node's header can rename the site of others.
+    fn mark_sites(&mut self, node: &Node) {
+        let view = node.view();
+        if self.sites != *view.sites() {
+            self.sites = view.sites().clone();
+            self.stale.extend(view.nodes().keys().copied().map(Subject::Node));
+        }
     }
 
     fn mark_service(&mut self, node: &Node, service: &ServiceKey) {
@@ -302,7 +317,7 @@ impl Feed {
 }
 
 fn node_entries(node: &Node, id: NodeId) -> Vec<Entry> {
-    let row = node_row(node, id).map(|row| entry(Topic::Nodes, &row.id, &row));
+    let row = extended_node_row(node, id).map(|row| entry(Topic::Nodes, &row.base.id, &row));
     let problems = problems::of_node(node, id).into_iter().chain(problems::hosts::of_host(node, id));
     row.into_iter().chain(problems.map(problem_entry)).collect()
 }

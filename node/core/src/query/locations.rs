@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NodeHeader, Phase, ServiceKey, StackName};
+use dunlin_gossip::model::{NodeHeader, Phase, Port, ServiceKey, StackName};
 use dunlin_network::IngressPlan;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -162,8 +162,16 @@ fn port_row(view: &View, key: &ServiceKey, port: &ServicePort<'_>) -> PortRow {
         floating: port.floating().iter().map(ToString::to_string).collect(),
         open: open.by_ref().take(MAX_OPEN_NODES).collect(),
         open_on_more: open.next().is_some(),
-        notes: notes(view, key, port),
+        notes: describe_public(port).into_iter().chain(notes(view, key, port)).collect(),
     }
+}
+
+/// Says at which addresses the internet reaches a port.
+fn describe_public(port: &ServicePort<'_>) -> Option<String> {
+    let mut public = port.list_public().peekable();
+    let number = Port { protocol: port.spec.protocol, number: public.peek()?.port() };
+    let addresses = listed(public.map(|at| at.to_string()).collect());
+    Some(format!("port {number} is public: it is open to the internet at {addresses}"))
 }
 
 /// Says where a cluster port works less well than one would expect.

@@ -9,10 +9,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, PublishedPort, Reach};
 
 use crate::forecast::ports::default_port;
+use crate::network::nat::find_public_address;
 use crate::view::View;
 
-/// `address:port/protocol` of each port of an allocation that has started.
-pub(super) fn endpoints(view: &View, alloc: &Allocation) -> Vec<String> {
+/// `address:port/protocol` of each port of an allocation that has started. Behind a cloud's NAT, the address is the
+/// public one.
+pub(super) fn endpoints(view: &View, node: NodeId, alloc: &Allocation) -> Vec<String> {
     let Some(endpoint) = &alloc.endpoint else { return Vec::new() };
     let service = view.at_revision(&alloc.replica.service, alloc.revision);
     let text = |port: &PublishedPort| {
@@ -21,6 +23,7 @@ pub(super) fn endpoints(view: &View, alloc: &Allocation) -> Vec<String> {
             Reach::Node => named.copied().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             Reach::Cluster => endpoint.instance.unwrap_or(endpoint.node),
         };
+        let address = find_public_address(view, node, address).unwrap_or(address);
         format!("{}/{}", SocketAddr::new(address, port.outer), port.protocol.as_str())
     };
     endpoint.ports.iter().map(text).collect()

@@ -11,6 +11,7 @@ pub(super) mod hosts;
 pub(super) mod loss;
 pub(super) mod network;
 pub(super) mod ports;
+pub(super) mod public_zones;
 mod replicas;
 
 use alloc::collections::BTreeMap;
@@ -208,6 +209,7 @@ pub(super) fn of_service(
     }
     rows.extend(data::problems(node.view(), key, current));
     rows.extend(ports::of_service(node.view(), key, current));
+    rows.extend(ports::of_closures(node.view(), key, current));
     rows.extend(of_size(node.view(), key));
     rows
 }

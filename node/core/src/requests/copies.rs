@@ -22,6 +22,7 @@ use crate::data::failover::conditions::{MIN_VOTERS, Unarmed, is_outvoted};
 use crate::data::homes::{home_of, home_stamp};
 use crate::data::moves::orders::{find_order, moves_with_drain, new_id, order_promotion};
 use crate::data::moves::{check_members, write_order};
+use crate::data::standby::scope::may_span_sites;
 use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::{listed, node_name};
@@ -34,20 +35,24 @@ fn write_protection(volume: Option<&VolumeName>, protection: Option<&Protection>
     (RecordId::protection(volume.map_or("", |volume| &volume.0)), protection.map(codec::encode))
 }
 
-/// The batch that sets the level of a volume, or of the cluster.
+/// The batch that sets the level of a volume, or of the cluster. Without `standbys`, it is the consent to copies at
+/// other sites, if the cluster may have several.
 pub(crate) fn protect(
     view: &View,
     volume: Option<&VolumeName>,
     level: ProtectionLevel,
-    standby: Option<NodeId>,
+    standbys: &[NodeId],
 ) -> Result<(Batch, Vec<String>), Rejection> {
+    let mut named = standbys.to_vec();
     let mut warnings = Vec::new();
     if let Some(volume) = volume {
         // The level `off` also says that backups may lack data without a home.
         let is_uncopied = level == ProtectionLevel::Off && volume.is_valid() && list_uncopied(view).contains(volume);
         let home = if is_uncopied { None } else { Some(home_of(view, volume)?.node) };
+        // A node of 0.4.0 reads only the first, and chooses by itself if that is the home.
+        named.sort_by_key(|node| Some(*node) == home);
         if let Some(home) = home
-            && standby == Some(home)
+            && named.first() == Some(&home)
             && view.nodes().len() > 1
         {
             warnings.push(format!("{} is the home, so dunlin chooses another standby", home_name(view, home)));
@@ -61,7 +66,7 @@ pub(crate) fn protect(
         warnings.extend((!own.is_empty()).then(|| format!("these keep a level of their own: {}", listed(own))));
     }
     let homes = view.volumes().iter().filter(|(name, _)| volume.is_none_or(|volume| volume == *name));
-    let nodes: BTreeSet<NodeId> = homes.map(|(_, home)| home.node).chain(standby).collect_set();
+    let nodes: BTreeSet<NodeId> = homes.map(|(_, home)| home.node).chain(standbys.iter().copied()).collect_set();
     let older = nodes.into_iter().filter(|node| header_of(view, *node).is_some_and(is_older));
     let older: Vec<String> = older.map(|node| node_name(view, node)).collect();
     if level != ProtectionLevel::Off && !older.is_empty() {
@@ -70,7 +75,17 @@ pub(crate) fn protect(
     if level == ProtectionLevel::Failover && view.nodes().len() < MIN_VOTERS {
         warnings.push(format!("nothing fails over yet: {}", Unarmed::TooFewVoters));
     }
-    let protection = Protection { standby, ..Protection::new(level) };
+
+    let may_leave_site = level != ProtectionLevel::Off && named.is_empty() && may_span_sites(view);
+    if may_leave_site {
+        let copies =
+            volume.map_or_else(|| "copies".to_string(), |name| format!("copies of {name} and its stack's data"));
+        warnings.push(format!("{copies} may now go to other sites, unencrypted on their disks"));
+        warnings.push("to prevent that, repeat the command with `--on NODE,NODE` and the nodes you trust".to_string());
+    }
+    let mut named = named.into_iter();
+    let standby = named.next();
+    let protection = Protection { standby, may_leave_site, more_standbys: named.collect(), ..Protection::new(level) };
     Ok(([write_protection(volume, Some(&protection))].into(), warnings))
 }
 
@@ -82,8 +97,7 @@ pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<Vo
     let mut batch: Batch = dropped.map(|volume| write_protection(Some(volume), None)).collect();
     for (volume, level) in levels.iter().filter(|(volume, _)| volume.is_valid()) {
         let before = protections.get(&Some(volume.clone()));
-        let standby = before.and_then(|before| before.standby);
-        let wanted = Protection { standby, stack: Some(stack.clone()), ..Protection::new(*level) };
+        let wanted = Protection::stated_by(stack, *level, before);
         batch.extend((before != Some(&wanted)).then(|| write_protection(Some(volume), Some(&wanted))));
     }
     batch

@@ -45,6 +45,7 @@ use crate::engine::Node;
 use crate::jobs::one_off;
 use crate::network::{cluster_ports, floating};
 use crate::nodes::{roster, tokens};
+use crate::public_zone::edits as zones;
 use crate::requests::ack::{AckPolicy, Acks, WriteWait};
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
@@ -94,8 +95,9 @@ impl Node {
     /// Dispatches a request by its kind.
     fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
         let asked = |warnings| WriteRequest { id, asker, warnings, externals: None };
-        let quiet = asked(Vec::new());
+        let bare = asked(Vec::new());
         let policy = |ack, timeout| AckPolicy { ack, timeout };
+        let view = &self.view;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
@@ -107,7 +109,7 @@ impl Node {
                 self.write(asked(warnings), self.with_virtual_addresses(batch, wall), policy(ack, timeout), now, wall)
             }
             Request::Drop { service, ack, timeout } => {
-                self.write(quiet, self.plan_drop(&service)?, policy(ack, timeout), now, wall)
+                self.write(bare, self.plan_drop(&service)?, policy(ack, timeout), now, wall)
             }
             Request::Scale { service, replicas, ack, timeout } => {
                 let (batch, warnings) = self.plan_scale(&service, replicas, wall)?;
@@ -118,25 +120,25 @@ impl Node {
                 self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Switch { services, power, ack, timeout } => {
-                self.edit(quiet, stops::plan(self.snapshot(), &services, power, wall)?, policy(ack, timeout), now, wall)
+                self.edit(bare, stops::plan(self.snapshot(), &services, power, wall)?, policy(ack, timeout), now, wall)
             }
             Request::Rollout { service, order, ack, timeout } => {
                 let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
-                self.edit(quiet, batch, policy(ack, timeout), now, wall)
+                self.edit(bare, batch, policy(ack, timeout), now, wall)
             }
             Request::RollBack { rollback, ack, timeout } => {
-                self.edit(quiet, rollback::plan(self.snapshot(), &rollback, wall)?, policy(ack, timeout), now, wall)
+                self.edit(bare, rollback::plan(self.snapshot(), &rollback, wall)?, policy(ack, timeout), now, wall)
             }
             Request::Remove { stack, ack, timeout } => {
-                self.write(quiet, self.removal(&stack)?, policy(ack, timeout), now, wall)
+                self.write(bare, self.removal(&stack)?, policy(ack, timeout), now, wall)
             }
             Request::Resolve { register, keep, ack, timeout } => {
-                self.edit(quiet, self.plan_resolve(&register, keep, wall)?, policy(ack, timeout), now, wall)
+                self.edit(bare, self.plan_resolve(&register, keep, wall)?, policy(ack, timeout), now, wall)
             }
-            Request::CreateToken(token) => self.write(quiet, tokens::create(&token)?, DEFAULT_ACK, now, wall),
-            Request::RemoveTokens(tokens) => self.write(quiet, self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
+            Request::CreateToken(token) => self.write(bare, tokens::create(&token)?, DEFAULT_ACK, now, wall),
+            Request::RemoveTokens(tokens) => self.write(bare, self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
             Request::NewVoters { lost_are_off } => {
-                self.write(quiet, self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
+                self.write(bare, self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::CheckToken { id, secret_hash, node } => self.answer_token_check(id, &secret_hash, node, wall),
             Request::Admit(entry) => self.admit(id, &entry, now, wall),
@@ -151,44 +153,48 @@ impl Node {
             }
             Request::SetVolumeHome { volume, node, stack, ack, timeout } => {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
-                self.write(quiet, batch, policy(ack, timeout), now, wall)
+                self.write(bare, batch, policy(ack, timeout), now, wall)
             }
             Request::MoveData { volume, to, may_replace } => {
                 let batch = orders::order(self.snapshot(), &volume, to, may_replace, wall)?;
-                self.write(quiet, batch, DEFAULT_ACK, now, wall)
+                self.write(bare, batch, DEFAULT_ACK, now, wall)
             }
             Request::CancelMove { volume } => {
-                self.write(quiet, orders::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
+                self.write(bare, orders::cancel(self.snapshot(), &volume)?, DEFAULT_ACK, now, wall)
             }
             Request::Protect { volume, level, standby } => {
-                let (batch, warnings) = copies::protect(&self.view, volume.as_ref(), level, standby)?;
-                self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
+                self.write_plan(bare, copies::protect(view, volume.as_ref(), level, standby.as_slice())?, now, wall)
             }
-            Request::Promote(promotion) => {
-                let (batch, warnings) = copies::promote(self.snapshot(), &promotion, wall)?;
-                self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
+            Request::ProtectOnAny { volume, level, standbys } => {
+                self.write_plan(bare, copies::protect(view, volume.as_ref(), level, &standbys)?, now, wall)
             }
+            Request::Promote(to) => self.write_plan(bare, copies::promote(self.snapshot(), &to, wall)?, now, wall),
             Request::RestoreData { volume, point, roots } => {
                 let batch = copies::restore(self.snapshot(), &volume, &point, &roots, wall)?;
-                self.write(quiet, batch, DEFAULT_ACK, now, wall)
+                self.write(bare, batch, DEFAULT_ACK, now, wall)
             }
-            Request::DetachData { volume } => {
-                self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)
-            }
-            Request::MoveIn(project) => self.write(quiet, self.plan_move_in(&project, wall)?, move_in::ACK, now, wall),
+            Request::DetachData { volume } => self.write(bare, volumes::detach(view, &volume)?, DEFAULT_ACK, now, wall),
+            Request::MoveIn(project) => self.write(bare, self.plan_move_in(&project, wall)?, move_in::ACK, now, wall),
             Request::SetNetworkPool { range } => {
-                self.write(quiet, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
+                self.write(bare, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::AddFloatingAddress { address, options } => {
-                let (batch, warnings) = floating::add(&self.view, address, &options)?;
-                self.write(asked(warnings), batch, DEFAULT_ACK, now, wall)
+                self.write_plan(bare, floating::add(view, address, &options)?, now, wall)
             }
             Request::RemoveFloatingAddress { address, force } => {
-                self.write(quiet, floating::remove(&self.view, address, force)?, DEFAULT_ACK, now, wall)
+                self.write(bare, floating::remove(view, address, force)?, DEFAULT_ACK, now, wall)
             }
-            Request::Sealed(edit) => self.write_sealed(quiet, edit, now, wall),
+            Request::AddPublicZone { zone, hook } => self.write_plan(bare, zones::add(view, &zone, hook)?, now, wall),
+            Request::RemovePublicZone { zone } => self.write(bare, zones::remove(view, &zone)?, DEFAULT_ACK, now, wall),
+            Request::Sealed(edit) => self.write_sealed(bare, edit, now, wall),
             Request::Leave => self.leave(id, now),
         }
+    }
+
+    /// Writes a batch that comes with its warnings.
+    fn write_plan(&mut self, asked: WriteRequest<'_>, plan: (Batch, Vec<String>), now: Instant, wall: Wall) -> Started {
+        let (batch, warnings) = plan;
+        self.write(WriteRequest { warnings, ..asked }, batch, DEFAULT_ACK, now, wall)
     }
 
     fn write_sealed(&mut self, asked: WriteRequest<'_>, edit: SealedEdit, now: Instant, wall: Wall) -> Started {
@@ -382,7 +388,7 @@ impl Node {
         if let Some(waves) = waves {
             validate::staged(stack, services)?;
             if let Some(mut batch) = self.rollout_editor().stage(stack, services, policies, waves, &manifest)? {
-                batch.extend(self.record_origin(stack, options));
+                batch.extend(self.record_origin(stack, options, true));
                 warnings.extend(validate::unordered(services));
                 warnings.extend(open_runs.keys().map(|run| alloc::format!("a deploy in waves stops the run {run}")));
                 return Ok((batch, warnings));
@@ -397,7 +403,7 @@ impl Node {
         let ordered = self.rollout_editor().begin_rollouts(stack, &targets, policies, stamp);
         manifest.rollouts = ordered.rollouts;
         manifest.services.extend(open_runs);
-        let mut batch = self.record_origin(stack, options);
+        let mut batch = self.record_origin(stack, options, true);
         // Write unchanged services too. A concurrent removal would otherwise delete them from this deploy.
         for (name, service) in services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };

@@ -46,6 +46,7 @@ impl Node {
         let names = listed(removed);
         let mut warnings = Vec::from([format!("stack {stack}: not in the file, so stopped and removed: {names}")]);
         if let Some((last, new)) = self.last_origin(stack).zip(self.view.next_origin(stack, options))
+            && !last.folder.is_empty()
             && !is_same(&last, &new)
         {
             let place = |origin: Origin| format!("{} on {}", origin.folder, node_name(&self.view, origin.node));
@@ -60,8 +61,19 @@ impl Node {
     }
 
     /// The batch that records a deploy's origin; empty if that is unknown or unchanged.
-    pub(crate) fn record_origin(&self, stack: &StackName, options: &DeployOptions) -> Batch {
-        let changed = self.view.next_origin(stack, options).filter(|new| self.last_origin(stack).as_ref() != Some(new));
+    ///
+    /// In a cluster with sites, it also marks a stack that is new or deployed whole. A deploy of some services must not
+    /// close the ports of the others.
+    pub(crate) fn record_origin(&self, stack: &StackName, options: &DeployOptions, is_whole: bool) -> Batch {
+        let last = self.last_origin(stack);
+        let mut next = self.view.next_origin(stack, options).or_else(|| last.clone());
+        let marks = !self.view.sites().is_empty() && (is_whole || !self.view.stacks().contains_key(stack));
+        if marks || last.as_ref().is_some_and(|origin| origin.knows_sites) {
+            let unknown = Origin { node: self.me, folder: String::new(), moved_in_on: None, knows_sites: true };
+            next = Some(Origin { knows_sites: true, ..next.unwrap_or(unknown) });
+        }
+
+        let changed = next.filter(|new| last.as_ref() != Some(new));
         changed.map(|origin| (RecordId::origin(stack), Some(codec::encode(&origin)))).into_iter().collect()
     }
 

@@ -68,7 +68,8 @@ impl Node {
         let mut manifest = self.snapshot().manifest(stack);
         manifest.services.insert(key.service.clone(), stamp);
         let records = begun.values().map(|service| (RecordId::service(key), Some(codec::encode(service))));
-        let mut batch: Batch = records.collect();
+        let mut batch = self.record_origin(stack, &DeployOptions::default(), false);
+        batch.extend(records);
         for run in &old {
             self.delete_service(run, &mut manifest, &mut batch);
         }
@@ -114,7 +115,7 @@ impl Node {
 
         let stamp = self.snapshot().stamp(wall);
         let mut manifest = self.snapshot().manifest(stack);
-        let mut batch = self.record_origin(stack, options);
+        let mut batch = self.record_origin(stack, options, false);
         for (name, service) in self.begin_jobs(stack, &editor.keep_restart_times(stack, &services), stamp) {
             let policy = policies.get(&name).copied().unwrap_or_default();
             let key = ServiceKey { stack: stack.clone(), service: name };

@@ -127,7 +127,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 35] = [
+const LOADED: [Kind; 36] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -154,6 +154,7 @@ const LOADED: [Kind; 35] = [
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
     Kind::FLOATING_ADDRESS,
+    Kind::PUBLIC_ZONE,
     Kind::ROUTE_SETTINGS,
     Kind::CREDENTIAL,
     Kind::SITE_CERTIFICATE,
@@ -291,6 +292,7 @@ impl View {
             | DesiredKind::Credential
             | DesiredKind::SiteCertificate
             | DesiredKind::CertificateOrder => self.apply_http(state, id),
+            DesiredKind::PublicZone => self.apply_public_zone(id, record),
             DesiredKind::Origin => self.apply_origin(id, record),
             DesiredKind::Sizing => self.apply_sizing(state, id),
             DesiredKind::Stopped => self.apply_stop(id, record),

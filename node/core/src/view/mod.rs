@@ -25,6 +25,8 @@ mod orders;
 mod origins;
 mod peers;
 pub(crate) mod processors;
+mod public;
+mod public_zone;
 pub(crate) mod refusal;
 mod rollout;
 mod settle;
@@ -35,6 +37,7 @@ mod table;
 pub(crate) mod updates;
 mod volume;
 mod wave;
+mod zones;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -128,6 +131,8 @@ pub struct View {
     /// The nodes whose headers list a fault of their host.
     faulted: BTreeSet<NodeId>,
     sites: Arc<Sites>,
+    /// The number of nodes that have the label `zone`.
+    zoned_nodes: usize,
     volumes: BTreeMap<VolumeName, Home>,
     volumes_by_node: BTreeSet<(NodeId, VolumeName)>,
     /// The volumes whose home has no data yet.
@@ -137,6 +142,7 @@ pub struct View {
     implicit: implicit::Index,
     addressing: network::Addressing,
     http: HttpRecords,
+    public_zones: public_zone::PublicZones,
     stamps: BTreeSet<Hlc>,
     pub(crate) skip: Skip,
     /// Registers whose record on disk is damaged and not yet replaced, each with that record's stamp.
@@ -185,6 +191,7 @@ impl View {
             drained: BTreeSet::new(),
             faulted: BTreeSet::new(),
             sites: Arc::default(),
+            zoned_nodes: 0,
             volumes: BTreeMap::new(),
             volumes_by_node: BTreeSet::new(),
             vacant: BTreeSet::new(),
@@ -192,6 +199,7 @@ impl View {
             implicit: BTreeMap::new(),
             addressing: network::Addressing::default(),
             http: HttpRecords::default(),
+            public_zones: public_zone::PublicZones::default(),
             stamps: BTreeSet::new(),
             skip: Skip::default(),
             damaged: BTreeMap::new(),
@@ -437,7 +445,9 @@ impl View {
                 self.services.values().map(|current| (&current.service.spec, times(current.service.mode))),
             );
         }
-        mix.with_anti_affinities(self.anti_affinities()).with_homes(self.homes())
+        mix.with_anti_affinities(self.anti_affinities())
+            .with_homes(self.homes())
+            .with_default_zones(self.default_zones())
     }
 
     /// True if this node has seen a write with this stamp, and no batch with that stamp is still incomplete.

@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
@@ -17,7 +17,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, Record, RecordId};
-use dunlin_network::{AddressTable, Pools, Readiness, SubnetTable, merge_claims, winning_choice};
+use dunlin_network::{AddressTable, Pools, Readiness, SubnetTable, gateway, merge_claims, winning_choice};
 use ipnet::Ipv4Net;
 use serde::de::DeserializeOwned;
 
@@ -80,6 +80,7 @@ impl Addressing {
             let tunnel = |header: &NodeHeader| header.network.as_ref().map(|network| network.tunnel);
             (&before.name, before.service_address, &before.addresses, tunnel(before))
                 == (&after.name, after.service_address, &after.addresses, tunnel(after))
+                && before.reached_address() == after.reached_address()
                 && before.ingress == after.ingress
                 && before.taken_ports == after.taken_ports
                 && has_engine_down(before) == has_engine_down(after)
@@ -119,6 +120,13 @@ impl View {
     /// The pools, subnets and virtual addresses.
     pub(crate) const fn addressing(&self) -> &Addressing {
         &self.addressing
+    }
+
+    /// A host's own address in the container pool, once it has won a subnet.
+    #[must_use]
+    pub fn pool_address(&self, node: NodeId) -> Option<Ipv4Addr> {
+        let mut claimed = subnet_claims(self.nodes().get(&node)?.stated()).iter().map(|claim| claim.subnet);
+        claimed.find(|subnet| self.addressing.owns(node, *subnet)).map(gateway)
     }
 
     /// Resets both version counters, so that they do not depend on the order in which a node read its disk.

@@ -11,6 +11,7 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::Change;
+use super::headers::zone_of;
 use super::{View, rank};
 
 /// Merges the concurrent records of a node's orders, given in canonical order. None if one is unreadable.
@@ -122,6 +123,7 @@ impl View {
 
     fn store_header(&mut self, node: NodeId, stated: Option<Arc<NodeHeader>>) {
         let header = stated.as_ref().map(|stated| with_labels(stated, self.orders_of(node)));
+        self.zoned_nodes -= usize::from(zone_of(self, node).is_some());
         let known = self.known_mut(node);
         known.has_header = header.is_some();
         let view = Arc::make_mut(&mut known.view);
@@ -129,6 +131,7 @@ impl View {
         view.weight = header.as_ref().map_or(1, |h| rank::weight(&h.allocatable));
         view.header = header;
         view.discard_totals();
+        self.zoned_nodes += usize::from(zone_of(self, node).is_some());
     }
 
     pub(super) fn apply_orders(&mut self, state: &State, id: &RecordId) -> Change {

@@ -36,7 +36,17 @@ impl View {
 
     /// The origin that a deploy on this node records. None if the deploy names no folder.
     pub(crate) fn next_origin(&self, stack: &StackName, options: &DeployOptions) -> Option<Origin> {
-        Some(Origin { node: self.me, folder: options.folder.clone()?, moved_in_on: self.moved_in_on(stack, options) })
+        Some(Origin {
+            node: self.me,
+            folder: options.folder.clone()?,
+            moved_in_on: self.moved_in_on(stack, options),
+            knows_sites: self.origins.get(stack).is_some_and(|origin| origin.knows_sites),
+        })
+    }
+
+    /// True if a stack has had no deploy since the cluster has sites. Visitors may depend on any of its open ports.
+    pub(crate) fn predates_sites(&self, stack: &StackName) -> bool {
+        self.stacks().contains_key(stack) && !self.origins.get(stack).is_some_and(|origin| origin.knows_sites)
     }
 
     /// The node on which the project of a deploy has moved in from Docker Compose, if it has. Once the stack is removed,
@@ -88,9 +98,12 @@ impl View {
     }
 
     fn set_origin(&mut self, stack: StackName, origin: Option<Origin>) {
-        match origin {
+        let knows_sites = origin.as_ref().is_some_and(|origin| origin.knows_sites);
+        let before = match origin {
             Some(origin) => self.origins.insert(stack, origin),
             None => self.origins.remove(&stack),
         };
+        // The mark decides which clients the stack's ports admit.
+        self.addressing.map_version += u64::from(before.is_some_and(|origin| origin.knows_sites) != knows_sites);
     }
 }

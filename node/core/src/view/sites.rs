@@ -152,6 +152,8 @@ impl View {
             None => facts.remove(&node),
         };
         self.sites = Arc::new(Sites::derive(facts));
+        // Sites and entries decide where ports open.
+        self.addressing.map_version += 1;
     }
 }
 

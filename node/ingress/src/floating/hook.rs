@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// A hook that takes longer is killed, and counts as failed.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// This node, as a hook's environment describes it.
 #[derive(Debug, Default)]

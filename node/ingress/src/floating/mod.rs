@@ -24,6 +24,7 @@ use dunlin_gossip::model::FloatingStatus;
 use dunlin_netlink::Socket;
 use dunlin_network::floating::Change;
 use dunlin_network::{NetworkMap, Pools};
+pub use hook::TIMEOUT as HOOK_TIMEOUT;
 pub use kernel::remove_all;
 use runner::Runner;
 

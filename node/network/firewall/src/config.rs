@@ -1,5 +1,7 @@
 //! The firewall's configuration: table name, device names, port and MTU.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use crate::Error;
 
 const MAX_TABLE_NAME: usize = 28;
@@ -19,6 +21,10 @@ pub struct Config {
     pub tunnel_port: u16,
     /// The agent's own UDP port, if it is known. Other firewalls are opened for it too.
     pub agent_port: Option<u16>,
+    /// The agent's address, if it listens at only one. Packets for its port in the tunnel are translated to it.
+    pub agent_address: Option<Ipv4Addr>,
+    /// The addresses at which the agent answers for the public zone. Other firewalls are opened for port 53 there.
+    pub public_dns: Vec<IpAddr>,
     /// The tunnel's MTU.
     pub mtu: u16,
 }
@@ -76,7 +82,16 @@ mod tests {
 
     fn config(table: &str, tunnel_device: &str, bridge_prefix: &str) -> Config {
         let [table, tunnel_device, bridge_prefix] = [table, tunnel_device, bridge_prefix].map(str::to_owned);
-        Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, agent_port: None, mtu: 1280 }
+        Config {
+            table,
+            tunnel_device,
+            bridge_prefix,
+            tunnel_port: 7401,
+            agent_port: None,
+            agent_address: None,
+            public_dns: Vec::new(),
+            mtu: 1280,
+        }
     }
 
     #[test]

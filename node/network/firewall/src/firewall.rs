@@ -1,7 +1,7 @@
 //! Applies the newest plan to the kernel, and repairs the rules when other programs change them.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_netlink::{SockProtocol, Socket};
 use dunlin_network::{HostPlan, IngressPlan, Pools};
@@ -159,6 +159,15 @@ impl Firewall {
     pub fn set_local_facts(&mut self, facts: LocalFacts) {
         self.has_new_facts |= self.facts != facts;
         self.facts = facts;
+    }
+
+    /// Sets the addresses at which the next [`Self::apply`] opens port 53 in other firewalls. It closes earlier ones.
+    pub fn set_public_dns(&mut self, addresses: &[IpAddr]) {
+        if self.config.public_dns != addresses {
+            self.config.public_dns = addresses.to_vec();
+            self.open_at = None;
+            self.retry_in = None;
+        }
     }
 
     /// Applies a plan in one transaction, and deletes the tracked connections that the plan makes stale.
@@ -373,7 +382,7 @@ impl Firewall {
         ];
         self.retry_in = Some(RETRY_PAUSE);
         for (repair, result) in results {
-            if result? {
+            if result? && mode == Mode::Repair {
                 self.report(repair);
             }
         }
@@ -401,6 +410,8 @@ pub fn check_prerequisites() -> Result<(), Error> {
         bridge_prefix: "dunlin-bridge".to_owned(),
         tunnel_port: 0,
         agent_port: None,
+        agent_address: None,
+        public_dns: Vec::new(),
         mtu: 1280,
     };
     let contents = rules::build(

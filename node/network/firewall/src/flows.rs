@@ -91,7 +91,7 @@ impl Judge<'_> {
         let Some(protocol) = protocol_with_ports(flow.protocol) else { return false };
         let Some(port) = flow.port.map(|number| Port { protocol, number }) else { return false };
         let ingress = &self.plan.ingress;
-        let open = ingress.find(flow.target, port);
+        let open = ingress.find(flow.target, port).filter(|_| ingress.admits(flow.client, flow.target, port));
         if flow.mark & marks::CLUSTER_PORT_MASK != marks::CLUSTER_PORT {
             let is_for_own_dns = port.number == 53 && ingress.node_addresses.contains(&flow.client);
             return protocol == Protocol::Udp && open.is_some() && !is_for_own_dns;

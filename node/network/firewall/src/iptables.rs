@@ -87,6 +87,9 @@ impl Backend {
         if may_drop("INPUT") {
             wanted.push(("INPUT", cluster_port.clone()));
             wanted.extend(config.open_ports(':').iter().map(|port| ("INPUT", format!("-p udp -m udp --dport {port}"))));
+            for address in config.public_dns.iter().filter(|address| address.is_ipv6() == self.is_ipv6) {
+                wanted.extend(["udp", "tcp"].map(|it| ("INPUT", format!("-d {address} -p {it} -m {it} --dport 53"))));
+            }
         }
         if may_drop("INPUT") && !self.is_ipv6 {
             wanted.push(("INPUT", format!("-i {tunnel}")));

@@ -112,6 +112,7 @@ pub(crate) fn build(
     builder.add_input();
     builder.add_output();
     builder.add_ingress();
+    builder.add_agent_port(config);
     builder.contents
 }
 
@@ -369,6 +370,19 @@ impl Builder<'_> {
         ];
         self.contents.add_base_chain("output", FILTER_OUTPUT, output);
         self.contents.add_chain("from_host", from_host);
+    }
+
+    /// Lets the hosts' agents reach each other through the tunnel. Each host matches its own agent's port, because the
+    /// other's may differ.
+    fn add_agent_port(&mut self, config: &Config) {
+        let Some(port) = config.agent_port else { return };
+        let tunnel = &self.tunnel;
+        self.contents.prepend("from_host", rules!["ip daddr @hosts udp sport {port} accept"]);
+        self.contents.prepend("tunnel_to_host", rules!["ip saddr @hosts udp dport {port} accept"]);
+        if let Some(address) = config.agent_address {
+            let to_agent = format!("ip saddr @hosts ip daddr @hosts udp dport {port}");
+            self.contents.prepend("nat_prerouting", rules!["iifname {tunnel} {to_agent} dnat ip to {address}"]);
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FloatingAddress, InterfaceAddress, NodeIngress};
 use dunlin_gossip::time::Duration;
 pub use election::{Change, Effect, Election, Input, ReleaseReason, TakeReason};
+pub use hook::HookSchedule;
 pub use wire::{Frame, FrameKind};
 
 use crate::map::NetworkMap;

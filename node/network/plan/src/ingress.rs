@@ -35,6 +35,15 @@ pub struct IngressMap {
     pub floating: BTreeMap<IpAddr, BTreeSet<NodeId>>,
     /// The routed addresses that a node behind a cloud's NAT may own. They count as public.
     pub behind_nat: BTreeSet<IpAddr>,
+    /// The hosts that advertise a private address, and that the internet reaches through a cloud's NAT.
+    pub nat_entries: BTreeSet<NodeId>,
+    /// The routed addresses that one of `nat_entries` may own.
+    pub nat_floating: BTreeSet<IpAddr>,
+    /// The services whose ports admit all clients at `nat_entries` and `nat_floating`, because their last deploy
+    /// predates the sites.
+    pub unrestricted: BTreeSet<ServiceKey>,
+    /// The site of each host that advertises a private address, if that is known.
+    pub sites: BTreeMap<NodeId, IpAddr>,
     /// The facts that decide which of those nodes owns each floating address.
     pub ownership: Ownership,
     /// The services that publish each cluster port. The first has the lowest rank.
@@ -52,6 +61,11 @@ impl IngressMap {
     #[must_use]
     pub fn faces_internet(&self, address: IpAddr) -> bool {
         is_public(address) || self.behind_nat.contains(&address)
+    }
+
+    /// True if a port refuses the clients that a cloud's NAT leads to it, except where it asks for them.
+    fn is_restricted(&self, publication: &Publication) -> bool {
+        publication.scope != PublishScope::Public && !self.unrestricted.contains(&publication.service)
     }
 
     /// The service that has a port at a floating address: one that names the address, or else the one with the lowest
@@ -127,6 +141,9 @@ pub struct IngressPlan {
     pub floating: BTreeSet<IpAddr>,
     /// The entries of `floating` that clients on the internet may reach.
     pub public_floating: BTreeSet<IpAddr>,
+    /// The open ports that only clients with a private address may use, because a cloud's NAT leads the internet to the
+    /// same address.
+    pub private_only: BTreeSet<(IpAddr, Port)>,
     /// The subnets of the other hosts with which this host exchanges packets that keep the client's address, each with
     /// that host's pool address.
     pub vxlan_peers: BTreeMap<Ipv4Net, Ipv4Addr>,
@@ -226,12 +243,22 @@ impl IngressPlan {
                     }
                 }
             }
+            if planner.map.ingress.is_restricted(publication) {
+                let mapped = open.addresses.intersection(&planner.map.ingress.nat_floating);
+                let unnamed = mapped.filter(|address| !publication.host_ips.contains(address));
+                self.private_only.extend(unnamed.map(|address| (*address, survey.port)));
+            }
             if let Some((_, hosts)) = on_host.filter(|(holder, _)| holder.service == publication.service) {
                 for address in planner.host_addresses(publication, hosts) {
                     match listeners.iter().find(|listener| listener.covers(address)) {
                         Some(listener) => self.yielded_to.insert(*listener),
                         None => open.addresses.insert(address),
                     };
+                }
+                if planner.is_private_only(publication, hosts) {
+                    let mapped = list_mapped_addresses(planner.ingress).filter(|it| open.addresses.contains(it));
+                    let own = mapped.filter(|address| !self.floating.contains(address));
+                    self.private_only.extend(own.map(|address| (address, survey.port)));
                 }
                 let is_in_the_way = |it: &Listener| it.address.is_ipv4() && !it.address.is_loopback();
                 open.is_open_to_containers = planner.ingress.opens_loopback
@@ -254,6 +281,12 @@ impl IngressPlan {
     #[must_use]
     pub fn find(&self, address: IpAddr, port: Port) -> Option<&OpenPort> {
         self.entries_of(port).iter().find(|open| open.addresses.contains(&address))
+    }
+
+    /// True if a port that is open at an address accepts this client.
+    #[must_use]
+    pub fn admits(&self, client: IpAddr, address: IpAddr, port: Port) -> bool {
+        !is_public(client) || !self.private_only.contains(&(address, port))
     }
 
     /// The entries of one port.
@@ -315,6 +348,19 @@ impl<'a> PortSurvey<'a> {
         let holder = planner.holder_of_host(self).filter(|(holder, _)| holder.service == *service);
         holder.map_or_else(Vec::new, |(publication, hosts)| planner.host_addresses(publication, hosts))
     }
+
+    /// True if a host behind a cloud's NAT opens the port only to clients with a private address.
+    #[must_use]
+    pub fn is_private_only(&self, node: NodeId) -> bool {
+        let Some(planner) = Planner::new(self.map, node) else { return false };
+        planner.holder_of_host(self).is_some_and(|(publication, hosts)| planner.is_private_only(publication, hosts))
+    }
+}
+
+/// The addresses of a host to which a cloud's NAT may lead the internet: the private ones of its Ethernet interfaces.
+pub fn list_mapped_addresses(host: &NodeIngress) -> impl Iterator<Item = IpAddr> {
+    let ethernet = host.addresses.iter().filter(|interface| interface.hardware.is_some());
+    ethernet.map(|interface| interface.address).filter(|address| !is_public(*address))
 }
 
 /// True for a node behind a cloud's NAT. Such a node advertises a public address that none of its interfaces has.
@@ -378,6 +424,13 @@ impl<'a> Planner<'a> {
         own.chain(loopback).filter(|address| publication.covers(*address)).collect()
     }
 
+    /// True if the internet reaches this host's private addresses, and must not get this port there.
+    fn is_private_only(&self, publication: &Publication, replica_hosts: &BTreeSet<NodeId>) -> bool {
+        self.map.ingress.nat_entries.contains(&self.me)
+            && self.map.ingress.is_restricted(publication)
+            && !replica_hosts.contains(&self.me)
+    }
+
     /// True for a public address, and for an Ethernet address of a node behind a cloud's NAT.
     fn faces_internet(&self, interface: &InterfaceAddress) -> bool {
         is_public(interface.address)
@@ -387,9 +440,14 @@ impl<'a> Planner<'a> {
     /// True if another host is in the subnet of one of this host's addresses.
     ///
     /// Two sites often use the same private range. So the addresses by which the two nodes know each other must share a
-    /// subnet too.
+    /// subnet too, and the nodes must not be known to be at different sites.
     fn shares_subnet(&self, interface: &InterfaceAddress, node: NodeId) -> bool {
         let Some(other) = self.map.hosts.get(&node) else { return false };
+        let sites = &self.map.ingress.sites;
+        if sites.get(&self.me).zip(sites.get(&node)).is_some_and(|(own, theirs)| own != theirs) {
+            return false;
+        }
+
         let advertised = self.ingress.addresses.iter().find(|own| own.address == self.host.service_address);
         let further = self.map.ingress.hosts.get(&node).into_iter().flat_map(|host| &host.addresses);
         let mut theirs = further.map(|theirs| theirs.address).chain([other.service_address]);

@@ -24,7 +24,10 @@ mod tests;
 
 pub use address_book::{ADDRESS_REST, AddressBook};
 pub use claims::{AddressTable, SubnetTable, merge_claims};
-pub use ingress::{IngressMap, IngressPlan, Listener, OpenPort, PortSurvey, Publication, VXLAN_PORT, is_behind_nat};
+pub use ingress::{
+    IngressMap, IngressPlan, Listener, OpenPort, PortSurvey, Publication, VXLAN_PORT, is_behind_nat,
+    list_mapped_addresses,
+};
 pub use map::{Host, Location, Membership, NetworkMap, Pools, PortAlias, Readiness, Replica, Service, gateway};
 pub use names::NetworkNames;
 pub use plan::{Backends, HostPlan, Network, Peer};

@@ -19,6 +19,7 @@ mod device;
 mod error;
 mod kernel;
 mod key;
+mod knock;
 mod paths;
 mod peer;
 mod process;
@@ -30,6 +31,7 @@ mod tunnel;
 pub use device::{Kind, UserSpaceReason, remove};
 pub use error::Error;
 pub use key::{PrivateKey, PublicKey};
+pub use knock::knock;
 pub use peer::{Peer, PeerStatus, VXLAN_PORT, relay_port};
 pub use process::run;
 pub use routes::{

@@ -6,10 +6,12 @@
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 
 use dunlin_gossip::model::{Affinity, PlacementRules, ServiceKey};
 
 use super::super::filter::Candidate;
+use super::super::mix::WorkloadMix;
 use super::{MAX_SPREAD, Penalty, label};
 
 /// The soft rules of a specification, with the replica counts that they need.
@@ -41,14 +43,37 @@ struct DomainCounts {
     all: u32,
 }
 
+/// The value that identifies a node's domain in a soft rule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Domain<'a> {
+    Label(&'a str),
+    /// The name of the site that stands in for the label `zone`.
+    Site(IpAddr),
+}
+
+impl<'a> Domain<'a> {
+    fn of(candidate: &'a Candidate<'_>, name: &str, mix: &WorkloadMix) -> Option<Self> {
+        match label(candidate, name) {
+            Some(value) => Some(Self::Label(value)),
+            None if name == "zone" => mix.default_zones.get(&candidate.node).copied().map(Self::Site),
+            None => None,
+        }
+    }
+}
+
 impl Preferences {
     /// Counts the replicas on all candidates. None if the specification has no soft rules.
-    pub(super) fn new(placing: &PlacementRules, own: &ServiceKey, nodes: &[Candidate<'_>]) -> Option<Self> {
+    pub(super) fn new(
+        placing: &PlacementRules,
+        own: &ServiceKey,
+        nodes: &[Candidate<'_>],
+        mix: &WorkloadMix,
+    ) -> Option<Self> {
         let preference = |affinity: &Affinity| {
             let weight = u64::from(affinity.weight?);
             let service = affinity.target(&own.stack);
             // A node without the label is its own domain.
-            let values = nodes.iter().map(|candidate| label(candidate, affinity.label.as_ref()?));
+            let values = nodes.iter().map(|candidate| Domain::of(candidate, affinity.label.as_ref()?, mix));
             let is_own = service == *own;
             Some(SoftAffinity {
                 weight,
@@ -64,7 +89,7 @@ impl Preferences {
                 // Racks with the same name in two zones are two domains.
                 let around = spread.last().and_then(|domains| domains.of.get(index)).copied();
                 // For spreading, the nodes without the label form one domain.
-                Some((around, label(candidate, name).unwrap_or_default()))
+                Some((around, Domain::of(candidate, name, mix).unwrap_or(Domain::Label(""))))
             });
             let domains = DomainCounts::new(own.clone(), nodes, values);
             spread.push(domains);

@@ -43,6 +43,7 @@ mod removal;
 mod rollouts;
 mod shares;
 mod shutdowns;
+mod sites;
 mod versions;
 mod volumes;
 mod workloads;

@@ -1,7 +1,15 @@
-//! The layouts of groups and of old data.
+//! The layouts of protections, of groups and of old data.
 
 use super::record::record;
-use crate::model::{DataGroup, OldData};
+use crate::model::{DataGroup, OldData, Protection};
+
+record!(Protection {
+    fields { level, standby, size_limit, stack }
+    extensions {
+        1 => may_leave_site,
+        2 => more_standbys,
+    }
+});
 
 record!(DataGroup {
     fields { generation, home, members, excluded, standby, state, concerns, former_standbys }

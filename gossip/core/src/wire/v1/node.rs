@@ -42,6 +42,8 @@ record!(NodeHeader {
         10 => can_forward_ports,
         11 => agent_faults,
         12 => exposure,
+        13 => port_openings,
+        14 => knows_sites,
     }
 });
 

@@ -19,7 +19,7 @@ record!(StackManifest {
 
 record!(Origin {
     fields { node, folder }
-    extensions { 1 => moved_in_on }
+    extensions { 1 => moved_in_on, 2 => knows_sites }
 });
 
 record!(Failure {

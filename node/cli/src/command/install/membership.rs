@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use dunlin_agent::identity::join_line::{advise_other_sites, format_seeds};
 use dunlin_agent::identity::lock::DataLock;
 use dunlin_agent::identity::setup::{self, SetupError};
 use dunlin_agent::settings::Settings;
@@ -28,6 +29,8 @@ pub(super) enum Membership {
     Created {
         cluster: ClusterId,
         join_command: String,
+        /// What to change in the command at another site.
+        advice: Option<String>,
     },
     Joined(ClusterId),
     Existing(ClusterId),
@@ -88,11 +91,12 @@ fn create(settings: &Settings) -> Result<Membership, Failure> {
     let lifetime = Duration::from_secs(TOKEN_HOURS * 3_600);
     let created =
         setup::create(&settings.data_dir, name, settings.advertise, lifetime).map_err(|e| setup_failure(&e))?;
-    let seed = settings.reachable_at(settings.bind, None);
+    let at = settings.reachable_at(settings.bind, None);
+    let seed = format_seeds([at].into_iter().chain(settings.find_other_family(at)));
     // A binary that was copied here will be copied to the next host too, where it is not in `PATH` yet.
     let program = std::env::args().next().filter(|path| path.starts_with("./")).unwrap_or_else(|| "dunlin".into());
     let join_command = format!("sudo {program} install --join {seed} --token {}", created.token.to_text().as_str());
-    Ok(Membership::Created { cluster: created.cluster, join_command })
+    Ok(Membership::Created { cluster: created.cluster, join_command, advice: advise_other_sites(&seed) })
 }
 
 fn join(settings: &Settings) -> Result<Membership, Failure> {

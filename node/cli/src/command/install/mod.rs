@@ -56,9 +56,12 @@ pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
 
     let started = set_up_service(&layout, args, &config, &membership);
     // The token exists only in this process, so print it even if the agent has not started.
-    if let Membership::Created { join_command, .. } = &membership {
+    if let Membership::Created { join_command, advice, .. } = &membership {
         let hours = membership::TOKEN_HOURS;
         render::print_line(&format!("on each new host (valid for {hours} h, keep it secret):\n  {join_command}"))?;
+        if let Some(advice) = advice {
+            render::print_line(advice)?;
+        }
     }
     started.map(|()| ExitCode::SUCCESS)
 }

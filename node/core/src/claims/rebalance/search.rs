@@ -16,6 +16,7 @@ use dunlin_placement::rank::{Rank, rank, replica_hash};
 use dunlin_placement::utilization::Utilization;
 use dunlin_placement::{Candidate, PlanInput, PlanLedger, WaitingReplica};
 
+use crate::claims::entries::is_better_placed;
 use crate::view::{InForce, View};
 
 /// The most replicas that one search remembers.
@@ -162,6 +163,10 @@ impl<'a> Search<'a> {
     fn would_help(&mut self, current: &'a InForce, node: NodeId, alloc: &Allocation, me: usize, before: Epoch) -> bool {
         let is_healthy = alloc.ready && alloc.ready_once && matches!(alloc.phase, Phase::Healthy | Phase::Running);
         if !is_healthy || alloc.revision != current.revision || alloc.epoch >= before || self.view.is_drained(node) {
+            return false;
+        }
+        // The new claim would lose against the one on the entry.
+        if self.nodes.get(me).is_some_and(|mine| is_better_placed(self.view, &alloc.replica, node, mine.node)) {
             return false;
         }
         let Some(from) = self.index_of(node).filter(|from| *from != me) else { return false };

@@ -1,4 +1,4 @@
-//! Rejections with floating addresses.
+//! Rejections with floating addresses and public zones.
 
 use alloc::string::String;
 use core::net::IpAddr;
@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use super::table::rejections;
 
 rejections! {
-    /// A floating address cannot be added or removed.
+    /// A floating address or a public zone cannot be added or removed.
     pub enum AddressRejection {
         /// The text is no IP address, or no host can have that address.
         "invalid-address" (BadRequest) {
@@ -66,6 +66,28 @@ rejections! {
             StillNamed { address: IpAddr, services: String } =>
                 error("{address} is named in the ports of {services}")
                 remedy("change those ports and deploy, or give --force"),
+        }
+        /// The text is no name that the cluster can keep alive in the internet's DNS.
+        "invalid-zone" (BadRequest) {
+            NotAZone { text: String } =>
+                error("`{text}` is not the name of a zone") remedy("write it as in in.example.com"),
+            PrivateZone { zone: String } =>
+                error("{zone} is not a name of the internet") remedy("choose one below your domain: in.example.com"),
+            BareDomain { zone: String } =>
+                error("{zone} is a bare domain") remedy("add in.{zone} instead, or give --hook"),
+        }
+        /// The cluster has another public zone, or another name with a hook.
+        "zone-exists" (BadRequest) {
+            SecondZone { zone: String } =>
+                error("the cluster has the public zone {zone}, and one serves all domains")
+                remedy("point your names at it, or run `dunlin address rm {zone}`"),
+            SecondHook { zone: String } =>
+                error("the cluster has a hook for {zone}, and can have only one")
+                remedy("let that hook update both names, or run `dunlin address rm {zone}`"),
+        }
+        /// The cluster has no such public zone.
+        "no-such-zone" (NotFound) {
+            NoSuchZone { zone: String } => error("{zone} is not a public zone") remedy("dunlin address ls"),
         }
     }
 }

@@ -80,6 +80,8 @@ rejections! {
             UnknownLabel { label: String, value: String } =>
                 error("no node has the label {label}={value}") remedy("`dunlin nodes --json` shows labels"),
             UnknownNode { text: String } => error("there is no node {text}") remedy("`dunlin nodes` lists them"),
+            UnknownSite { text: String } =>
+                error("{text} is neither a site nor a node with a known site") remedy("`dunlin nodes` shows sites"),
             NodeCountOutOfRange { count: u32, like: String, limit: u32 } =>
                 error("{count} new nodes like {like}") remedy("add 1 to {limit} nodes in total"),
             ResourcesUnknown { node: String } =>

@@ -6,13 +6,16 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     CopyState, Home, MountSource, Protection, ProtectionLevel, Purpose, Service, StackName, Volume, VolumeName,
 };
 
 use super::{Decided, Note};
-use crate::text::listed;
+use crate::data::standby::scope::{Scope, ask_for_consent, can_keep_copies, may_span_sites};
+use crate::text::{listed, node_name};
 use crate::view::View;
+use crate::view::headers::live_headers;
 use crate::view::implicit::is_superseded;
 use crate::view::mounts::{binds, is_within};
 
@@ -79,6 +82,55 @@ pub(crate) fn has_other_host(view: &View) -> bool {
     addresses.any(|address| !address.ip().is_loopback())
 }
 
+/// The note on new data that gets no standby on some hosts, because nobody has consented to other sites. `protected` is
+/// all protected data of the stack.
+fn warn_of_new_data(view: &View, stack: &StackName, levels: &Levels, protected: &[&VolumeName]) -> Option<String> {
+    let new = protected.iter().filter(|name| view.group_of(name).is_none());
+    let new: Vec<String> = new.map(ToString::to_string).collect();
+    if new.is_empty() {
+        return None;
+    }
+
+    let mut protections = view.copies.protections.clone();
+    protections.retain(|_, protection| protection.stack.as_ref() != Some(stack));
+    for (name, level) in levels {
+        let key = Some(name.clone());
+        let stated = Protection::stated_by(stack, *level, view.copies.protections.get(&key));
+        protections.insert(key, stated);
+    }
+
+    // Data without a home may land on any node.
+    let mut homes: BTreeSet<NodeId> =
+        protected.iter().filter_map(|name| view.volumes().get(*name)).map(|home| home.node).collect_set();
+    if protected.iter().any(|name| !view.volumes().contains_key(*name)) {
+        let able = live_headers(view).filter(|(node, header)| can_keep_copies(view, *node, header));
+        homes.extend(able.map(|(node, _)| node));
+    }
+    let mut alone = Vec::new();
+    for home in &homes {
+        let scope = Scope::of(&protections, protected.iter().copied(), |node| node != home);
+        if scope.lacks_consent(view, *home) {
+            alone.push(node_name(view, *home));
+        }
+    }
+    if alone.is_empty() {
+        return None;
+    }
+
+    let place = if alone.len() == homes.len() { String::new() } else { format!(" if it lands on {}", listed(alone)) };
+    let why = ask_for_consent(&protections, protected.iter().copied());
+    Some(format!("{} gets no standby{place}: {why}", listed(new)))
+}
+
+/// The note on a volume that has no standby at its home, because nobody has consented to other sites.
+fn warn_of_present_data(view: &View, name: &VolumeName) -> Option<String> {
+    let (_, group) = view.group_of(name)?;
+    let protections = &view.copies.protections;
+    let scope = Scope::of(protections, group.members.keys(), |node| *node != group.home);
+    let is_alone = group.standby.is_none_or(|node| node == group.home) && scope.lacks_consent(view, group.home);
+    is_alone.then(|| format!("{name} has no standby: {}", ask_for_consent(protections, group.members.keys())))
+}
+
 impl Decided {
     /// Renames the folders whose services keep the data of another checkout.
     #[must_use]
@@ -114,9 +166,15 @@ impl Decided {
         let is_protected = |own: Option<ProtectionLevel>| own.map_or(is_default, |it| it != ProtectionLevel::Off);
 
         let mut notes = Vec::new();
+        if may_span_sites(view) {
+            let protected: Vec<&VolumeName> = after.homed.iter().filter(|name| is_protected(own_level(name))).collect();
+            let of_present = protected.iter().find_map(|name| warn_of_present_data(view, name));
+            notes.extend(of_present.or_else(|| warn_of_new_data(view, stack, levels, &protected)));
+        }
+        let has_consent = notes.is_empty();
         let new = after.homed.difference(&before.homed).filter(|name| !view.volumes().contains_key(*name));
         let unasked: Vec<String> = new.filter(|name| own_level(name).is_none()).map(ToString::to_string).collect();
-        if let Some(default) = default.filter(|_| !unasked.is_empty()) {
+        if let Some(default) = default.filter(|_| has_consent && !unasked.is_empty()) {
             let limit = default.size_limit.map(|bytes| format!(" (up to {} GB each)", bytes / 1_000_000_000));
             notes.push(format!(
                 "another host keeps a copy of {}{}; `x-dunlin: {{protect: off}}` on a volume prevents that",

@@ -11,6 +11,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Duration, Wall};
 
+use super::visitors::{is_on_only_entry, lacks_live_entry};
 use crate::data::moves::check_members;
 use crate::text::node_name;
 use crate::view::View;
@@ -47,12 +48,16 @@ pub(crate) enum Unarmed {
     StandbyDown(String),
     /// Without the home, the voters that are up are no majority.
     VotersDown,
+    /// The application is public, and the internet reaches only its home, which has this name.
+    OnlyEntry(String),
+    /// The application is public, and all entries but its home are down.
+    EntriesDown,
 }
 
 impl Unarmed {
     /// True if a home that is cut off would see the same. It must not disarm just before it loses its lease.
     pub(super) const fn may_be_isolation(&self) -> bool {
-        matches!(self, Self::StandbyDown(_) | Self::VotersDown)
+        matches!(self, Self::StandbyDown(_) | Self::VotersDown | Self::EntriesDown)
     }
 
     /// The command that removes the cause for a volume, or else shows it.
@@ -68,7 +73,10 @@ impl Unarmed {
             Self::Concern(_) => format!("dunlin volume protect failover {volume} --on NODE # or remove that cause"),
             Self::StandbyClosed(_) => format!("dunlin volume protect failover {volume} --on NODE"),
             Self::Flapping => "dunlin events".to_string(),
-            Self::NewNodes | Self::StandbyDown(_) | Self::VotersDown => "dunlin nodes".to_string(),
+            Self::NewNodes | Self::StandbyDown(_) | Self::VotersDown | Self::EntriesDown => "dunlin nodes".to_string(),
+            Self::OnlyEntry(_) => {
+                format!("dunlin volume protect standby {volume} # or add a second public node")
+            }
         }
     }
 }
@@ -87,6 +95,8 @@ impl fmt::Display for Unarmed {
             Self::StandbyClosed(node) => write!(f, "its standby {node} is drained or cordoned"),
             Self::StandbyDown(node) => write!(f, "its standby {node} is down"),
             Self::VotersDown => f.write_str("with one more node down, the rest would be no majority"),
+            Self::OnlyEntry(node) => write!(f, "visitors reach only {node}, so a takeover would not help them"),
+            Self::EntriesDown => f.write_str("all other nodes that visitors reach are down"),
         }
     }
 }
@@ -122,6 +132,9 @@ pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, U
     let is_same_data = group.members.iter().all(|(name, since)| view.is_home_of(group.home, name, *since));
     if !is_same_data || view.is_home_downgraded(group) {
         return Err(Unarmed::NoCurrentCopy);
+    }
+    if is_on_only_entry(view, group) {
+        return Err(Unarmed::OnlyEntry(node_name(view, group.home)));
     }
     let uncopied = view.find_uncopied(group);
     if let Some(name) = uncopied.iter().find(|name| !view.is_expendable(name)) {
@@ -176,6 +189,9 @@ pub(crate) fn find_standby(
     }
     if !has_majority_without(view, voters, |node| node == group.home) {
         return Err(Unarmed::VotersDown);
+    }
+    if lacks_live_entry(view, group, |_| false) {
+        return Err(Unarmed::EntriesDown);
     }
     let mut concerns = group.concerns.iter().filter_map(|(concern, text)| match concern {
         Concern::CannotRun | Concern::NoImage => Some(format!("its standby could not run it: {text}")),

@@ -10,7 +10,8 @@ use dunlin_gossip::model::{Arming, Home, Succession, Workload};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Tick;
-use super::conditions::{MAX_TAKEOVERS, check_takeover, is_in_force};
+use super::conditions::{MAX_TAKEOVERS, Unarmed, check_takeover, is_in_force};
+use super::visitors::lacks_live_entry;
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::data::homes::{all_homes, batch_of};
 use crate::data::moves::orders::order_promotion;
@@ -178,6 +179,9 @@ impl Watch {
         let is_same_data = record.members.iter().all(|(name, since)| view.is_home_of(record.home, name, *since));
         if standby != cluster.me || !is_same_data {
             return Err(changed.to_string());
+        }
+        if lacks_live_entry(view, group, |_| false) {
+            return Err(Unarmed::EntriesDown.to_string());
         }
 
         let volume = record.members.keys().next().ok_or(changed)?.clone();

@@ -4,19 +4,19 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::IpAddr;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Concern, CopyState, DataGroup, DriverKind, FormerStandbys, Lineage, Lineages, MoveState, NodeHeader, VolumeName,
+    Concern, CopyState, DataGroup, FormerStandbys, Lineage, Lineages, MoveState, NodeHeader, VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
 use super::plan::Plan;
 use super::readiness::Preparations;
+use super::scope::{Scope, ask_for_consent, can_keep_copies, list_named};
 use super::shorten;
 use crate::contract::{CopyCommand, FeedOutcome, Preparation, Readiness, Transfer};
 use crate::data::failover::conditions::is_in_force;
@@ -25,7 +25,7 @@ use crate::forecast::data_move::find_obstacle;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::{is_older, live_headers, zone_of};
+use crate::view::headers::live_headers;
 use crate::view::moves::{Stage, is_restore};
 use crate::view::processors::compare_processors;
 
@@ -88,6 +88,25 @@ impl Tick<'_> {
         orders.any(|(id, order)| order.group == self.plan.id && order.to == node && self.mover.has_caught_up(*id))
     }
 
+    fn scope(&self) -> Scope {
+        let Snapshot { me, view, gossip, .. } = self.cluster;
+        let is_other_member = |node: &NodeId| *node != me && gossip.roster().admits(*node);
+        Scope::of(&view.copies.protections, self.plan.members.keys(), is_other_member)
+    }
+
+    /// True if the recorded standby must give way, because it may not get the copy. One that an earlier setting chose
+    /// stays, unless it is at another site and has no copy yet: it may have been chosen before the sites were known.
+    fn is_barred(&self, scope: &Scope, standby: NodeId) -> bool {
+        let Snapshot { me, view, .. } = self.cluster;
+        let sites = view.sites();
+        let has_copy = self.record.is_some_and(|it| it.state == CopyState::Current || !it.lineages.is_empty());
+        match scope {
+            Scope::Named(named) => !named.contains(&standby),
+            Scope::Lan => !has_copy && sites.are_apart(me, standby) && !sites.is_entry(me),
+            Scope::Anywhere => false,
+        }
+    }
+
     fn waits_for_starts(&self) -> bool {
         self.plan.set.services.iter().any(|service| self.mover.arrivals.delays_copy(self.cluster, service, self.now))
     }
@@ -97,14 +116,6 @@ impl Tick<'_> {
         let members = || view.nodes().keys().filter(|node| gossip.roster().admits(**node));
         members().filter(|node| gossip.is_heard(**node) && view.is_up(**node)).count() * 2 > members().count()
     }
-}
-
-/// True if a node is reached by a private address. A copy is plain files, so it leaves the LAN only on request.
-fn is_in_lan(header: &NodeHeader) -> bool {
-    header.addresses.first().is_some_and(|address| match address.ip() {
-        IpAddr::V4(ip) => ip.is_private(),
-        IpAddr::V6(ip) => ip.is_unique_local(),
-    })
 }
 
 /// The stream that the shell runs.
@@ -370,10 +381,13 @@ impl Feed {
         if self.holds_services() && (current.is_some() || recorded == Some(me)) {
             return recorded;
         }
-        let named = members.keys().find_map(|name| view.protection_of(name)?.standby);
-        if let Some(named) = named.filter(is_other_member) {
-            return Some(named);
+        let scope = tick.scope();
+        if let Scope::Named(named) = &scope
+            && let [only] = named.as_slice()
+        {
+            return Some(*only);
         }
+        let current = current.filter(|node| !tick.is_barred(&scope, *node));
         self.refused.retain(|_, (at, _)| now.since(*at) < STANDBY_PATIENCE);
         let is_overdue = self.unfit_since.is_some_and(|since| now.since(since) >= STANDBY_PATIENCE);
         let is_useless = current.is_none_or(|node| {
@@ -387,7 +401,8 @@ impl Feed {
         // A standby that seems down may have taken over, and a backup of the data here would then be out of date.
         let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| is_in_force(view, record));
         let kept = current.filter(|node| !is_overdue || view.is_up(*node) || may_be_replaced || !backs_up_alone());
-        let fallback = kept.or_else(|| (named == Some(me) || backs_up_alone()).then_some(me));
+        let is_named = || scope == Scope::Lan && list_named(&view.copies.protections, members.keys()).contains(&me);
+        let fallback = kept.or_else(|| (is_named() || backs_up_alone()).then_some(me));
         if is_useless || self.stream.is_none() || !self.preparations.wants_replacement(view) {
             self.preparations.stop_search();
         } else {
@@ -411,21 +426,24 @@ impl Feed {
     }
 
     /// The nodes that could take the copy from the `current` standby. Those with the home's processor come first, and
-    /// among them those of another zone.
+    /// among them those with another label `zone`. The sites decide among the rest.
     fn rank_others(&self, tick: &Tick<'_>, current: Option<NodeId>) -> Vec<NodeId> {
         let Snapshot { me, view, gossip, .. } = tick.cluster;
+        let scope = tick.scope();
         let is_eligible = |(node, header): &(NodeId, &NodeHeader)| {
             can_keep_copies(view, *node, header)
+                && scope.allows(view, me, *node)
                 && !self.refused.contains_key(node)
                 && gossip.roster().admits(*node)
                 && ![Some(me), current].contains(&Some(*node))
                 && !view.awaits_release(*node, tick.plan.members.keys())
         };
-        let zone = zone_of(view, me);
+        let zone = find_zone_label(view, me);
         let mut ranked: Vec<NodeId> = live_headers(view).filter(is_eligible).map(|(node, _)| node).collect();
         ranked.sort_by_cached_key(|node| {
             let has_other_processor = compare_processors(view, me, *node).is_some();
-            (has_other_processor, zone_of(view, *node) == zone, mix(tick.plan.id.0, hash64(&node.0)))
+            let shares_zone = find_zone_label(view, *node) == zone;
+            (has_other_processor, shares_zone, scope.rank_site(view, me, *node), mix(tick.plan.id.0, hash64(&node.0)))
         });
         ranked
     }
@@ -527,24 +545,31 @@ impl Feed {
 
     fn explain_missing(&self, tick: &Tick<'_>) -> String {
         let view = tick.cluster.view;
+        let scope = tick.scope();
         let others = || live_headers(view).filter(|(node, _)| *node != view.me());
+        let able = || others().filter(|(node, header)| can_keep_copies(view, *node, header));
         if let Some((node, _)) = others().find(|(node, _)| view.awaits_release(*node, tick.plan.members.keys())) {
             format!("{} takes the copy once it has saved its old data", tick.name(node))
         } else if let Some((_, why)) = self.refused.values().next() {
             why.clone()
         } else if others().next().is_none() {
             "no other node is up".to_string()
-        } else if others().any(|(node, header)| can_keep_copies(view, node, header)) {
+        } else if able().any(|(node, _)| scope.allows(view, view.me(), node)) {
             "one is being chosen".to_string()
-        } else if others().all(|(_, header)| !is_in_lan(header)) {
-            "no other node has a private address; name one with `dunlin volume protect standby --on NODE`".to_string()
+        } else if scope.lacks_consent(view, view.me()) {
+            ask_for_consent(&view.copies.protections, tick.plan.members.keys())
+        } else if matches!(scope, Scope::Named(_)) {
+            "the named nodes are down, drained, or have no container engine".to_string()
+        } else if able().next().is_some() {
+            "the other nodes are on this machine; name one with `dunlin volume protect standby --on NODE`".to_string()
         } else {
             "the other nodes are drained, have no container engine, or run an older dunlin".to_string()
         }
     }
 }
 
-/// True if a home may choose this node as a standby by itself.
-fn can_keep_copies(view: &View, node: NodeId, header: &NodeHeader) -> bool {
-    is_in_lan(header) && header.drivers.contains(&DriverKind::Docker) && !is_older(header) && !view.is_drained(node)
+/// The label `zone` that an agent or an operator has set. A node's site does not stand in for it, because a home with a
+/// second host prefers its own site.
+fn find_zone_label(view: &View, node: NodeId) -> Option<&str> {
+    view.nodes().get(&node)?.header.as_ref()?.labels.get("zone").map(|zone| zone.as_str())
 }

@@ -10,7 +10,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Accepted, Ballot, Promised, Requester, VoterList};
+use dunlin_gossip::model::{Accepted, Ballot, Prefer, Promised, Requester, VoterList};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
@@ -20,7 +20,7 @@ use crate::lease::epochs::highest_limit;
 use crate::lease::list::{Fitness, ListPromise, next_change};
 use crate::lease::message::{Message, RefuseReason};
 use crate::lease::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
-use crate::lease::zones::{find_crowded, rank_by_zone};
+use crate::lease::zones::{choose_surplus, find_crowded, rank_by_zone};
 use crate::lease::{PendingAccept, PendingPromise, newest};
 use crate::view::headers::{header_of, zone_of};
 
@@ -222,8 +222,14 @@ impl Node {
             }
         }
         let fit = self.gossip.members().filter(|(node, state)| self.fitness(*node, *state, now) == Fitness::Fit);
-        let zone_of = |node| zone_of(&self.view, node);
-        let fit = rank_by_zone(&list.voters, fit.map(|(node, _)| node).collect(), zone_of);
+        let mut fit: Vec<NodeId> = fit.map(|(node, _)| node).collect();
+        let sites = self.view.sites();
+        if !sites.is_empty() {
+            fit.sort_by_key(|node| !sites.is_entry(*node));
+        }
+        let zone_of = |node| (zone_of(&self.view, node), self.view.default_zone(node));
+        let fit = rank_by_zone(&list.voters, fit, zone_of);
+        let is_all_fit = list.voters.iter().all(|voter| fitness(*voter) == Fitness::Fit);
         let change = if let [lone] = list.deciders() {
             // A sole decider must not stay stuck on a node that does not answer, so try another after each backoff.
             let mut others: Vec<NodeId> = fit.into_iter().filter(|node| node != lone).collect();
@@ -233,13 +239,34 @@ impl Node {
         } else {
             // A voter of an earlier version would choose the same node again.
             let version_of = |node| header_of(&self.view, node).map(|header| &header.version);
-            let may_spread = list.voters.iter().all(|voter| version_of(*voter) == version_of(self.me));
+            let may_spread = list.voters.iter().all(|voter| version_of(*voter) == version_of(self.me))
+                && self.may_unseat_for_sites(&fit);
             match next_change(list, fitness, fit.iter().copied()) {
                 None if may_spread && !planted(Bug::VotersShareZone) => find_crowded(&list.voters, &fit, zone_of),
                 needed => needed,
             }
         };
-        change.map(|node| list.toggled(node))
+        let node = change?;
+
+        // An even list of fit voters may drop any of them.
+        let is_surplus = list.voters.contains(&node) && list.voters.len().is_multiple_of(2) && is_all_fit;
+        if is_surplus && !sites.is_empty() {
+            return choose_surplus(&list.voters, zone_of, |voter| sites.is_entry(voter)).map(|it| list.toggled(it));
+        }
+        Some(list.toggled(node))
+    }
+
+    /// False if the zones of these nodes are sites for which no working voter gives its seat up.
+    ///
+    /// No operator has asked for that change. It would make the armed data of a site with a majority depend on its
+    /// uplink, and it might have to be undone while some sites are unknown.
+    fn may_unseat_for_sites(&self, fit: &[NodeId]) -> bool {
+        let known = fit.iter().filter(|node| self.view.default_zone(**node).is_some()).count();
+        if known == 0 {
+            return true;
+        }
+        let has_leases = self.view.services().values().any(|current| current.service.spec.prefer == Prefer::Majority);
+        known == fit.len() && !has_leases && !self.view.has_failover()
     }
 
     /// True if this node has to write the first list.

@@ -8,14 +8,17 @@ use core::net::IpAddr;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
 
 use super::ProblemRow;
+use super::public_zones::of_zone;
 use crate::contract::ProblemReason;
 use crate::network::floating::{lost_owner, may_own, statuses};
 use crate::text::{mac_text, node_name};
 use crate::view::View;
 
-/// The problems of all floating addresses.
+/// The problems of all floating addresses and public names.
 pub(in crate::query) fn of_addresses(view: &View) -> Vec<ProblemRow> {
-    view.addressing().floating.iter().filter_map(|(address, options)| of_address(view, *address, options)).collect()
+    let floating = view.addressing().floating.iter();
+    let of_floating = floating.filter_map(|(address, options)| of_address(view, *address, options));
+    of_floating.chain(view.public_zones().filter_map(|zone| of_zone(view, zone))).collect()
 }
 
 /// The problem of an address. While a node holds it, only a failing hook is one.

@@ -116,6 +116,8 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         FaultKind::CLEANUP_FAILED => of_node(&ProblemReason::CleanupFailed, &format!("cannot remove {subject}")),
         FaultKind::NETWORK_OUTDATED => of_node(&ProblemReason::NetworkOutdated, &format!("cannot use {subject}")),
         FaultKind::SOCKETS_CLOSED => of_node(&ProblemReason::SocketsClosed, "cannot open the cluster's Docker sockets"),
+        FaultKind::ZONE_UNSERVED => of_node(&ProblemReason::ZoneUnserved, "does not answer for the public zone"),
+        FaultKind::ZONE_HOOK_FAILED => of_node(&ProblemReason::ZoneHookFailed, "the hook of the public name fails"),
         FaultKind::IMAGE_NOT_COPIED => {
             of_other(&ProblemReason::ImageNotCopied, "image", &format!("no other node takes a copy from {name}"))
         }

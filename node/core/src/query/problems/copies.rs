@@ -14,6 +14,7 @@ use crate::contract::ProblemReason;
 use crate::data::deploy::protection::has_other_host;
 use crate::data::deploy::quoted;
 use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, find_successor, is_outvoted};
+use crate::data::standby::scope::list_named;
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
 use crate::query::volumes::{OLDER, OUTVOTED};
@@ -187,6 +188,7 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
         let caused_by = match why {
             Unarmed::StandbyDown(_) => find_cause(node, group.standby),
             Unarmed::VotersDown => find_cause(node, voters.iter().copied()),
+            Unarmed::EntriesDown => find_cause(node, view.sites().entries().keys().copied()),
             _ => None,
         };
         (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(&first.0), caused_by)
@@ -202,7 +204,7 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
 /// An operator who has named the standby has accepted its processor.
 fn of_processor(view: &View, group: &DataGroup) -> Option<ProblemRow> {
     let text = warn_of_other_processor(view, group)?;
-    if group.members.keys().find_map(|name| view.protection_of(name)?.standby) == group.standby {
+    if list_named(&view.copies.protections, group.members.keys()).contains(&group.standby?) {
         return None;
     }
     let first = group.members.keys().next()?.to_string();

@@ -1,9 +1,10 @@
-//! The problems of cluster ports: another program has one, or a floating address leads to no replica.
+//! The problems of ports: another program has one, a public one has closed, or a floating address leads to no replica.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::net::SocketAddr;
 
 use dunlin_gossip::model::{Port, ServiceKey, TakenPort};
 use dunlin_network::http::{HTTP, HTTPS};
@@ -14,8 +15,9 @@ use crate::engine::Node;
 use crate::http::routes;
 use crate::network::cluster_ports::can_have_forwarded_ports;
 use crate::network::open_ports::{OpenPorts, is_outside};
+use crate::network::openings::find_closures;
 use crate::text::{listed, node_name};
-use crate::view::headers::live_headers;
+use crate::view::headers::{header_of, live_headers};
 use crate::view::{InForce, View};
 
 /// The ports that other programs keep closed, and the floating addresses that carry no port.
@@ -52,6 +54,32 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
         }
     }
     rows.extend(unused_addresses(view));
+    rows.extend(list_exposed_ports(view));
+    rows
+}
+
+/// The services whose ports admit the internet on hosts without a replica, because their last deploy predates the sites.
+fn list_exposed_ports(view: &View) -> Vec<ProblemRow> {
+    if view.sites().entries().is_empty() || !view.stacks().keys().any(|stack| view.predates_sites(stack)) {
+        return Vec::new();
+    }
+
+    let open = OpenPorts::new(view);
+    let mut rows = Vec::new();
+    for (key, current) in view.services().iter().filter(|(key, _)| view.predates_sites(&key.stack)) {
+        let exposed = open.of(key, &current.service.spec).flat_map(|port| port.list_unrestricted());
+        // A service can have one number for both protocols.
+        let addresses: BTreeSet<SocketAddr> = exposed.collect();
+        if addresses.is_empty() {
+            continue;
+        }
+        let text = format!(
+            "is open to the internet on hosts without a replica, at {}; a deploy of the whole stack closes that, \
+             and x-dunlin.publish: public keeps it",
+            listed(addresses.iter().map(ToString::to_string).collect())
+        );
+        rows.push(ProblemRow::new(&ProblemReason::PortExposed, "service", key.to_string(), text));
+    }
     rows
 }
 
@@ -108,5 +136,44 @@ pub(super) fn of_service(view: &View, key: &ServiceKey, current: &InForce) -> Op
         remedy: super::suggest_doctor(&first),
         node: Some(first),
         ..ProblemRow::new(&ProblemReason::AddressUnserved, "service", key.to_string(), text)
+    })
+}
+
+/// The problem of a service whose ports have closed at a public address, because its replicas have moved.
+pub(super) fn of_closures(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
+    let mut closures = find_closures(view, key);
+    if !closures.is_empty() && view.predates_sites(&key.stack) {
+        // An entry behind a cloud's NAT still admits the internet to such a port while a neighbour has the replica.
+        let open = OpenPorts::new(view);
+        for port in open.of(key, &current.service.spec) {
+            for closure in closures.iter_mut().filter(|closure| port.find_public_on(closure.entry).is_some()) {
+                closure.ports.retain(|closed| Some(*closed) != port.spec.fixed());
+            }
+        }
+        closures.retain(|closure| !closure.ports.is_empty());
+    }
+    let first = closures.first()?;
+    let mut closed = Vec::new();
+    for closure in &closures {
+        closed.extend(closure.ports.iter().map(|port| SocketAddr::new(closure.address, port.number).to_string()));
+    }
+    // A service can have one number for both protocols.
+    closed.dedup();
+    let mut hosts: Vec<String> = first.hosts.iter().map(|node| node_name(view, *node)).collect();
+    hosts.sort_unstable();
+
+    let entry = node_name(view, first.entry);
+    let can_forward = !current.service.spec.cluster_ports.is_empty()
+        && header_of(view, first.entry).is_some_and(|header| header.ingress.is_some());
+    let publish = if can_forward { "x-dunlin.publish: public or " } else { "" };
+    let text = format!(
+        "has moved from {entry} to {}, which has closed {}; set {publish}the constraint node.hostname=={entry}, \
+         or deploy again to accept that",
+        listed(hosts),
+        listed(closed)
+    );
+    Some(ProblemRow {
+        node: Some(entry),
+        ..ProblemRow::new(&ProblemReason::PublicPortClosed, "service", key.to_string(), text)
     })
 }

@@ -327,7 +327,7 @@ fn cordoned_standby_is_not_armed() {
 #[test]
 fn failover_in_a_cluster_of_two_warns_that_it_needs_three() {
     let warn =
-        |nodes| protect(&view_of(&with_engines(nodes)), None, ProtectionLevel::Failover, None).expect("a level").1;
+        |nodes| protect(&view_of(&with_engines(nodes)), None, ProtectionLevel::Failover, &[]).expect("a level").1;
     assert!(warn(2).iter().any(|warning| warning.contains("needs three nodes")));
     assert!(!warn(3).iter().any(|warning| warning.contains("needs three nodes")));
 }

@@ -18,6 +18,10 @@ use crate::table::Contents;
 /// The length of the outer IPv4, UDP and VXLAN headers.
 const WRAPPING_LENGTH: u16 = 36;
 
+// The ranges of the clients that `is_public` calls private.
+const PRIVATE_IPV4: &str = "{ 10.0.0.0/8, 100.64.0.0/10, 169.254.0.0/16, 172.16.0.0/12, 192.168.0.0/16 }";
+const PRIVATE_IPV6: &str = "{ fc00::/7, fe80::/10 }";
+
 // These chains run before connection tracking, which has the priority -200.
 const RAW_PREROUTING: &str = "type filter hook prerouting priority -310";
 const RAW_OUTPUT: &str = "type filter hook output priority -310";
@@ -135,7 +139,37 @@ impl Builder<'_> {
         self.contents.add_set("ports_for_containers", "type inet_proto . inet_service : verdict", for_containers);
     }
 
+    /// Adds the sets of the ports that admit only private clients. Returns the rules that leave any other client
+    /// untranslated, so that the host treats the port as closed.
+    fn add_private_only(&mut self) -> Vec<String> {
+        let mut rules = Vec::new();
+        let families = [
+            ("ip", "type ipv4_addr . inet_proto . inet_service", PRIVATE_IPV4),
+            ("ip6", "type ipv6_addr . inet_proto . inet_service", PRIVATE_IPV6),
+        ];
+        for (family, definition, private) in families {
+            let mut ports = Vec::new();
+            for (address, port) in &self.plan.ingress.private_only {
+                if address.is_ipv4() == (family == "ip") {
+                    ports.push(format!("{address} . {} . {}", port.protocol.as_str(), port.number));
+                }
+            }
+            if ports.is_empty() {
+                continue;
+            }
+
+            let set = format!("private_only_{family}");
+            self.contents.add_set(&set, definition, ports);
+            // An operator may have given the containers a range that is not private.
+            let is_outsider =
+                format!("iifname != {} iifname != @engine_bridges {family} saddr != {private}", self.bridges);
+            rules.push(format!("{is_outsider} {family} daddr . meta l4proto . th dport @{set} return"));
+        }
+        rules
+    }
+
     fn add_translation(&mut self) {
+        let refuse_outsiders = self.add_private_only();
         let ingress = &self.plan.ingress;
         add_address_sets(&mut self.contents, "floating", ingress.floating.iter().copied());
         add_address_sets(&mut self.contents, "own_dns", self.facts.dns.iter().copied());
@@ -148,7 +182,8 @@ impl Builder<'_> {
         ];
         self.contents.add_chain("translate_port", look_up);
         let Self { bridges, tunnel, vxlan, .. } = self;
-        let mut prerouting = rules![
+        let mut prerouting = refuse_outsiders;
+        prerouting.extend(rules![
             "iifname {{ {tunnel}, {vxlan} }} return",
             "ip daddr 127.0.0.0/8 return",
             "ip6 daddr ::1 return",
@@ -161,7 +196,7 @@ impl Builder<'_> {
             "th dport 53 ip6 daddr @own_dns6 ip6 saddr @nodes6 ip6 dscp != {FORWARDED_DSCP} return",
             "th dport 53 ip daddr @own_dns iifname {bridges} return",
             "th dport 53 ip daddr @own_dns iifname @engine_bridges return",
-        ];
+        ]);
         // The plan learns of another program's listener a second later, and never while the agent is away.
         prerouting.extend(self.features.has_socket_match.then(|| "th dport != 53 socket transparent 0 return".into()));
         prerouting.push("jump translate_port".to_owned());

@@ -62,8 +62,16 @@ impl Host {
             live: [].into(),
         };
         let [table, tunnel_device, bridge_prefix] = ["dunlin-1a2b", "dlt", "dlb"].map(str::to_owned);
-        let config =
-            Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, agent_port: Some(7400), mtu: 1280 };
+        let config = Config {
+            table,
+            tunnel_device,
+            bridge_prefix,
+            tunnel_port: 7401,
+            agent_port: Some(7400),
+            agent_address: None,
+            public_dns: Vec::new(),
+            mtu: 1280,
+        };
         let firewall = net.enter(|| Firewall::new(config.clone(), VXLAN_ID)).expect("a firewall");
         Self { net, config, plan, firewall }
     }

@@ -16,6 +16,7 @@ macro_rules! lab {
     }};
 }
 
+mod agent_port;
 mod bans;
 mod cluster_ports;
 mod diagnosis;

@@ -15,7 +15,7 @@ const BURST: u32 = 4;
 
 /// The runs of one address's hook on one node.
 #[derive(Debug, Default)]
-pub(super) struct HookSchedule {
+pub struct HookSchedule {
     /// When the next run is wanted.
     due: Option<Instant>,
     is_running: bool,
@@ -43,7 +43,7 @@ impl HookSchedule {
     }
 
     /// Asks for a run that starts after this moment.
-    pub(super) const fn request(&mut self, now: Instant) {
+    pub const fn request(&mut self, now: Instant) {
         self.due = Some(now);
     }
 
@@ -53,7 +53,7 @@ impl HookSchedule {
     }
 
     /// Returns true if a run starts now.
-    pub(super) fn start(&mut self, now: Instant) -> bool {
+    pub fn start(&mut self, now: Instant) -> bool {
         let is_limited = self.refilled_at > now + PERIOD * (BURST - 1);
         if self.is_running || is_limited || self.due.take_if(|at| *at <= now).is_none() {
             return false;
@@ -63,7 +63,8 @@ impl HookSchedule {
         true
     }
 
-    pub(super) fn finish(&mut self, result: Result<(), String>, now: Instant) {
+    /// Records the result of a run, and schedules a retry after a failure.
+    pub fn finish(&mut self, result: Result<(), String>, now: Instant) {
         // The operator has replaced the program of this run.
         if !core::mem::take(&mut self.is_running) {
             return;

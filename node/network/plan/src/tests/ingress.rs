@@ -183,6 +183,45 @@ fn floating_address_behind_a_clouds_nat_counts_as_public() {
 }
 
 #[test]
+fn entry_behind_nat_admits_the_internet_only_to_own_replicas_and_public_ports() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.0.ingress.nat_entries = [node(1), node(2)].into();
+    cluster.publish("shop/db", 5432, &[1]);
+    cluster.publish("shop/web", 80, &[1]).scope = PublishScope::Public;
+    cluster.publish("shop/api", 81, &[1]).scope = PublishScope::Private;
+    assert!(cluster.plan(1).private_only.is_empty());
+
+    let neighbour = ip("192.168.1.2");
+    let plan = cluster.plan(2);
+    assert_eq!(plan.private_only, [(neighbour, tcp(81)), (neighbour, tcp(5432))].into());
+    assert!(plan.find(neighbour, tcp(5432)).is_some());
+    assert!(plan.admits(ip("192.168.7.7"), neighbour, tcp(5432)));
+    assert!(!plan.admits(ip("203.0.113.7"), neighbour, tcp(5432)));
+}
+
+#[test]
+fn routed_address_of_an_entry_behind_nat_admits_the_internet_only_to_ports_that_ask() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.add_floating(FLOATING);
+    cluster.0.ingress.nat_floating.insert(ip(FLOATING));
+    cluster.publish("shop/db", 5432, &[1]);
+    cluster.publish("shop/web", 80, &[1]).scope = PublishScope::Public;
+    cluster.publish("shop/api", 81, &[1]).host_ips = vec![ip(FLOATING)];
+    assert_eq!(cluster.plan(1).private_only, [(ip(FLOATING), tcp(5432))].into());
+
+    cluster.0.ingress.unrestricted.extend(dunlin_gossip::model::ServiceKey::parse("shop/db"));
+    assert!(cluster.plan(1).private_only.is_empty());
+}
+
+#[test]
+fn hosts_at_different_sites_share_no_subnet() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.0.ingress.sites = [(node(1), ip("192.0.2.1")), (node(2), ip("192.0.2.2"))].into();
+    cluster.publish("shop/db", 5432, &[1]);
+    assert_eq!(cluster.open("shop/db"), ["192.168.1.1"]);
+}
+
+#[test]
 fn equal_private_range_at_another_site_is_no_shared_subnet() {
     let mut cluster = Cluster::on_two_lans();
     cluster.add_host(4, &["198.51.100.4", "192.168.1.4"]);

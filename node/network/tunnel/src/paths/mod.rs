@@ -148,6 +148,7 @@ impl Paths {
         for path in self.members.values_mut() {
             path.set_relayed(now, path.endpoint().is_some_and(|endpoint| relays.contains_key(&endpoint)));
         }
+        self.leave_lost_relays(now, &relays);
         let mut updates = Vec::new();
         let mut calls = 0;
         for (key, path) in self.registrations.iter_mut().chain(&mut self.members) {
@@ -256,11 +257,28 @@ impl Paths {
         self.registrations.values().filter_map(describe).collect()
     }
 
+    /// Hurries peers away from relays whose hosts are down, if another relay works. The timeout of a session is longer
+    /// than a lease, which may depend on such a path.
+    fn leave_lost_relays(&mut self, now: Instant, relays: &BTreeMap<SocketAddr, PublicKey>) {
+        if !self.registrations.values().any(|path| path.is_working() && !path.peer.is_down) {
+            return;
+        }
+        let is_down = |host: &PublicKey| self.members.get(host).is_some_and(|path| path.peer.is_down);
+        let lost: Vec<SocketAddr> = relays.iter().filter(|(_, host)| is_down(host)).map(|(at, _)| *at).collect();
+        for (key, path) in &mut self.members {
+            if path.last_working.is_some_and(|endpoint| lost.contains(&endpoint)) {
+                // Both ends hear of the loss at the same time, and two simultaneous handshakes can both fail.
+                path.leave_relay(now, self.own_key < *key);
+            }
+        }
+    }
+
     /// Retries the peers that have waited longest beyond their deadline.
     fn retry_overdue(&mut self, now: Instant) -> Vec<PeerUpdate> {
-        let working = self.registrations.values().filter(|path| path.is_working());
+        let mut working: Vec<&Path> = self.registrations.values().filter(|path| path.is_working()).collect();
+        working.sort_by_key(|path| path.peer.is_down);
         let relays: Vec<(Role, SocketAddr)> =
-            working.filter_map(|path| Some((path.role, *path.peer.endpoints.first()?))).collect();
+            working.into_iter().filter_map(|path| Some((path.role, *path.peer.endpoints.first()?))).collect();
         let paths = self.registrations.values_mut().chain(self.members.values_mut());
         let mut overdue: Vec<&mut Path> = paths.filter(|path| path.deadline.is_some_and(|time| time <= now)).collect();
         overdue.sort_by_key(|path| path.deadline);

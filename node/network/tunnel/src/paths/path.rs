@@ -194,6 +194,18 @@ impl Path {
         Some(PeerUpdate { subnets, ..self.update(Action::Reset, candidates.get(position).copied()) })
     }
 
+    /// Gives up the relay through which the peer last answered, if data has waited a moment for an answer. The
+    /// handshake at the next relay starts at once if `is_first`. Otherwise it leaves the peer time to start one.
+    pub(super) fn leave_relay(&mut self, now: Instant, is_first: bool) {
+        let Some(deadline) = self.deadline else { return };
+        if self.peer.is_down || deadline + SHORT_WAIT > now + SESSION_WAIT {
+            return;
+        }
+        self.last_working = None;
+        self.next_candidate = self.peer.endpoints.len();
+        self.deadline = Some(if is_first { now } else { deadline.min(now + SHORT_WAIT) });
+    }
+
     /// Schedules trials of the direct path while the peer works through a relay.
     pub(super) fn set_relayed(&mut self, now: Instant, is_relayed: bool) {
         if is_relayed && self.is_working() && self.has_session(now) && !self.peer.endpoints.is_empty() {

@@ -209,6 +209,38 @@ fn unreachable_peer_is_tried_through_a_relay_that_answers() {
     assert_eq!(bench.paths.status(&bench.held)[0].relay, Some(key(2)));
 }
 
+/// Returns a bench that reaches peer 1 through the relay of host 2, which has just gone down. Host 3 is a second relay.
+fn lose_relay() -> Bench {
+    let mut peers = [peer(1, &["172.16.0.1"]), peer(2, &["203.0.113.2"]), peer(3, &["203.0.113.3"])];
+    let mut bench = Bench::new(&peers);
+    bench.tick();
+    (1..=3).for_each(|number| bench.answer(key(number)));
+    bench.state(key(1)).endpoint = Some("203.0.113.2:7402".parse().unwrap());
+    bench.tick();
+    (2..=3).for_each(|number| bench.answer(key(number).derive_relay_key().public_key()));
+    bench.tick();
+    peers[1].is_down = true;
+    bench.set_peers(&peers);
+    bench
+}
+
+#[test]
+fn unanswered_peer_soon_leaves_the_relay_of_a_down_host() {
+    let mut bench = lose_relay();
+    bench.state(key(1)).sent_bytes += 1_000;
+    assert_eq!(bench.resets(key(1), 3), [(3, "203.0.113.3:7402".parse().unwrap())]);
+}
+
+#[test]
+fn peer_that_still_answers_stays_at_the_relay_of_a_down_host() {
+    let mut bench = lose_relay();
+    for _ in 0..20 {
+        bench.state(key(1)).sent_bytes += 1_000;
+        bench.state(key(1)).received_bytes += 1_000;
+        assert_eq!(bench.resets(key(1), 1), []);
+    }
+}
+
 #[test]
 fn registration_is_renewed_when_the_relay_does_not_echo_a_keepalive() {
     let mut bench = Bench::connected(&peer(1, &["203.0.113.1"]));

@@ -18,6 +18,7 @@ use super::MAX_PACKET;
 use super::peers::{Peers, Received};
 use super::socket::{Endpoint, Inbox, Outbox};
 use crate::PublicKey;
+use crate::knock::{KNOCK, REPLY};
 use crate::peer::{Action, PeerUpdate};
 
 /// A registration expires after three missed keepalives.
@@ -77,7 +78,9 @@ impl Relay {
 
     pub(super) fn forward(&mut self, now: Instant, inbox: &mut Inbox) {
         for (from, datagram) in inbox.receive(&self.outbox) {
-            if let Some(to) = self.find_receiver(now, from.remote, datagram) {
+            if datagram == KNOCK {
+                self.outbox.push(REPLY, from);
+            } else if let Some(to) = self.find_receiver(now, from.remote, datagram) {
                 self.outbox.push(datagram, to);
             } else if let Received::Keepalive(member) =
                 self.peers.receive(now, from, datagram, &mut self.buffer, &mut self.outbox)

@@ -77,6 +77,16 @@ fn hosts_behind_different_nats_talk_through_a_relay_that_outlives_restarts() {
 }
 
 #[test]
+fn knock_reaches_a_public_relay_and_none_behind_nat() {
+    let Some(sites) = Sites::start(Device::UserSpace, Device::UserSpace) else { return };
+    wait_until_connected(&sites.hosts());
+    let port = crate::relay_port(sites.public.config.port).unwrap();
+    let knock_at = |address: [u8; 4]| sites.internet.enter(|| crate::knock((address, port).into())).unwrap();
+    assert!(knock_at([203, 0, 113, 3]));
+    assert!(!knock_at([198, 18, 1, 2]));
+}
+
+#[test]
 fn relay_forwards_for_members_only() {
     for device in devices() {
         let Some(sites) = Sites::start(device, Device::UserSpace) else { return };

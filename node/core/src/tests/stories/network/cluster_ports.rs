@@ -3,8 +3,10 @@
 mod certificates;
 mod locations;
 mod port_variable;
+mod public;
 mod route_names;
 mod routes;
+mod site_forecasts;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -30,6 +30,15 @@ fn cluster_without_network_writes_no_network_records() {
 }
 
 #[test]
+fn view_and_map_agree_on_a_peers_pool_address() {
+    let mut cluster = cluster_with_network(2);
+    cluster
+        .until("the peer has a subnet", 10, |f| map(f, 0).hosts.get(&id(1)).is_some_and(|it| !it.subnets.is_empty()));
+    let view = cluster.hosts[0].node.as_ref().expect("an agent").view();
+    assert_eq!(view.pool_address(id(1)), map(&cluster, 0).hosts[&id(1)].pool_address());
+}
+
+#[test]
 fn default_pools_avoid_the_routes_of_the_first_node() {
     let mut cluster = cluster_without_network(1);
     cluster.hosts[0].routes.routes = vec![cidr("10.70.0.0/16")];
