@@ -38,6 +38,8 @@ fn join_by_printed_line(site: &Site) {
     site.start_engines(site.hosts.len());
     let printed = site.hosts[0].sh("dunlin install 2>&1");
     let line = printed.lines().find_map(|line| line.split_once("--join ")).expect("a join line").1;
+    // A cloud host cannot know its public address yet, and asks for this replacement.
+    let line = line.replace(&site.hosts[0].address.to_string(), &public_address(1).to_string());
     for host in &site.hosts[1..] {
         host.sh(&format!("dunlin install --join {line}"));
     }
@@ -91,9 +93,13 @@ fn visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_serv
     if !can_run_systemd("visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_servers") {
         return;
     }
-    let mut site = Site::across(&[Uplink::Public, Uplink::Public, Uplink::Cloud]);
+    let mut site = Site::across(&[Uplink::Cloud; 3]);
     join_by_printed_line(&site);
     site.hosts[0].sh("dunlin volume protect failover");
+    until("three entries", TIMEOUT, || {
+        let rows = site.hosts[0].json(&["nodes"])?;
+        if (0..3).all(|n| rows[n]["entry"] == true) { Ok(()) } else { Err(rows.to_string()) }
+    });
     site.hosts[0].deploy("shop", SHOP);
     delegate(&site.laptop, &site.hosts[0].sh("dunlin address add in.example.com"));
 

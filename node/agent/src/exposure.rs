@@ -98,9 +98,12 @@ impl Agent {
         incoming: Incoming,
     ) -> impl Future<Output = io::Result<()>> + use<> {
         let view = self.node.view();
-        let network = view.nodes().get(&incoming.peer).and_then(|known| known.stated()?.network.as_ref());
+        let target = find_dial_back_target(view, incoming.peer, incoming.source());
+        // A node that has been reached at this address stays an entry while its relay restarts.
+        let header = view.nodes().get(&incoming.peer).and_then(|known| known.stated());
+        let network = header.filter(|header| header.reached_address() != target).and_then(|it| it.network.as_ref());
         let relay_port = network.and_then(|network| dunlin_tunnel::relay_port(network.tunnel.port));
-        answer(find_dial_back_target(view, incoming.peer, incoming.source()), relay_port, nonce, incoming)
+        answer(target, relay_port, nonce, incoming)
     }
 
     /// Leaves out a peer's addresses of the other IP family, if it has one of this node's. The peer book stays with any

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! public host 198.51.100.N ---------------------+
-//! cloud host 10.0.N.11, mapped to 198.51.100.N -+- switch --- laptop 203.0.113.7
+//! cloud host 10.0.0.N, mapped to 198.51.100.N --+- switch --- laptop 203.0.113.7
 //! home hosts 10.79.0.N, behind 192.0.2.2 -------+
 //! ```
 
@@ -32,7 +32,7 @@ impl Uplink {
         match self {
             Self::Home => Ipv4Addr::new(a, b, c, number),
             Self::Public => public_address(number),
-            Self::Cloud => Ipv4Addr::new(10, 0, number, 11),
+            Self::Cloud => Ipv4Addr::new(10, 0, 0, number),
         }
     }
 }
@@ -78,7 +78,9 @@ impl Site {
         let port = &machine.name;
         let address = machine.address;
         self.switch.sh(&format!("ip link set {port} up; ip route add {address} dev {port}"));
-        machine.sh(&format!("ip address add {address} dev eth0; ip link set eth0 up"));
+        // Cloud hosts seem to share a subnet, although they are at different providers.
+        let prefix = if machine.uplink == Uplink::Cloud { 24 } else { 32 };
+        machine.sh(&format!("ip address add {address}/{prefix} dev eth0; ip link set eth0 up"));
         machine.sh(&format!("ip route add default via {GATEWAY} dev eth0 onlink"));
     }
 

@@ -161,7 +161,7 @@ impl Network {
             active.check_peers_at = began + CHECK_PERIOD;
             let has_news = |wanted: &Wanted| {
                 wanted.boots != read_boots(node, &wanted.map)
-                    || wanted.has_broken_path != node.has_broken_path()
+                    || wanted.needs_relays != needs_relays(node)
                     || wanted.distant_keys != list_distant_keys(node, &wanted.map)
             };
             active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_news);
@@ -176,7 +176,7 @@ impl Network {
         let map = Arc::new(map);
         let wanted = Wanted {
             boots: read_boots(node, &map),
-            has_broken_path: node.has_broken_path(),
+            needs_relays: needs_relays(node),
             distant_keys: list_distant_keys(node, &map),
             map: Arc::clone(&map),
             keys: Arc::new(active.keys.refresh(node.view(), keyring)),
@@ -288,6 +288,12 @@ impl Active {
             failing_routes: status.failing_routes.clone(),
         }
     }
+}
+
+/// True if a path is broken, or the cluster has sites. Hosts at different sites may have addresses of one subnet, and
+/// only a host with a relay can answer a witness's knock.
+fn needs_relays(node: &Node) -> bool {
+    node.has_broken_path() || !node.view().sites().is_empty()
 }
 
 /// The tunnel keys of the hosts at other sites.

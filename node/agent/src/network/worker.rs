@@ -31,8 +31,8 @@ pub(super) struct Wanted {
     pub(super) map: Arc<NetworkMap>,
     /// The generation of each host's agent. When a generation changes, the tunnel checks the path to that peer again.
     pub(super) boots: BTreeMap<NodeId, u64>,
-    /// True if any two hosts do not reach each other directly.
-    pub(super) has_broken_path: bool,
+    /// True if any two hosts may not reach each other directly.
+    pub(super) needs_relays: bool,
     /// The tunnel keys of the hosts at other sites.
     pub(super) distant_keys: BTreeSet<[u8; 32]>,
     /// The certificates of the HTTP routes.
@@ -284,7 +284,7 @@ impl Worker {
             is_down: peer.is_down && peer.is_silent,
             boot: wanted.boots.get(&peer.node).copied().unwrap_or_default(),
         };
-        self.tunnel.set_broken_path(wanted.has_broken_path);
+        self.tunnel.set_broken_path(wanted.needs_relays);
         self.tunnel.set_peers(&plan.peers.iter().map(peer).collect::<Vec<_>>())?;
         self.tunnel.set_routes(&addresses, &routes, &pools)
     }

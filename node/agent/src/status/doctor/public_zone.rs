@@ -26,9 +26,15 @@ pub(crate) async fn check_public_zones(rows: &[PublicZoneRow], me: &str, resolv_
     let resolver = servers(resolv_conf).first().copied().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], PORT)));
     let mut checks = Vec::new();
     for row in rows {
+        // The routes' names do not resolve then, although their records may exist.
+        if !row.detail.is_empty() {
+            checks.push(check(ZONE, Verdict::Fail, format!("{} {}", row.address, row.detail), "see `dunlin problems`"));
+            continue;
+        }
+
         // Otherwise a silent resolver would look like missing records.
         let parent = row.address.split_once('.').map_or(row.address.as_str(), |(_, parent)| parent);
-        if row.detail.is_empty() && look_up(resolver, parent, LookupType::Ns).await.is_none() {
+        if look_up(resolver, parent, LookupType::Ns).await.is_none() {
             let seen = format!("{} is not checked: the resolver {} does not answer", row.address, resolver.ip());
             checks.push(check(ZONE, Verdict::Warn, seen, "check /etc/resolv.conf, or run this on another host"));
             continue;
@@ -41,9 +47,6 @@ pub(crate) async fn check_public_zones(rows: &[PublicZoneRow], me: &str, resolv_
 }
 
 async fn check_zone(resolver: SocketAddr, row: &PublicZoneRow, me: &str) -> CheckRow {
-    if !row.detail.is_empty() {
-        return check(ZONE, Verdict::Fail, format!("{} {}", row.address, row.detail), "see `dunlin problems`");
-    }
     if row.hook.is_none() {
         return check_delegation(resolver, row, me).await;
     }
@@ -100,7 +103,7 @@ fn judge_delegation(
     }
     if !silent.is_empty() {
         let seen = format!("no answer for {zone} from {}", silent.join(", "));
-        let remedy = "allow UDP and TCP port 53 in the provider's firewall, to those nodes and from this one";
+        let remedy = "if those nodes are up, allow UDP and TCP port 53 to them in the provider's firewall";
         return check(ZONE, Verdict::Warn, seen, remedy);
     }
     // The entries list all name servers themselves, so only the parent zone shows that an NS record is missing.
