@@ -252,7 +252,9 @@ fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current:
         let is_rival = is_same && (view.is_leaving(node, other) == is_leaving || planted(Bug::DrainedStays));
         let yields = || {
             let theirs = claim(node, other);
-            decide_by_entry(view, &record.replica, &mine, &theirs, other.ready, prefer)
+            // A node is heard again before its records arrive, and those of its last boot may still say "ready".
+            let is_current = cluster.gossip.state().generation_of(node) >= cluster.gossip.member_generation(node);
+            decide_by_entry(view, &record.replica, &mine, &theirs, other.ready && is_current, prefer)
                 .unwrap_or_else(|| rules::yields(&mine, record.phase, &theirs, other.phase, prefer))
         };
         if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
