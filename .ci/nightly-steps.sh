@@ -190,9 +190,11 @@ step_routes() {
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${route_tests[@]}"
 }
 
-# Rented servers and a home behind NAT, as a visitor sees them
+# Rented servers and a home behind NAT, as a visitor sees them, and their upgrade from 0.4.0
 step_sites() {
   prepare_hosts
+  DUNLIN_FOURTH_RELEASE=$(.ci/previous 0fa1a865)
+  export DUNLIN_FOURTH_RELEASE
   RUST_TEST_THREADS=1 test_on_hosts --ignored --nocapture sites::
 }
 

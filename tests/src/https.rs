@@ -54,7 +54,6 @@ pub fn nginx(keys: &str) -> String {
 /// Serves `example.com` with these records to all machines, and makes Pebble the cluster's CA. The laptop trusts it.
 pub fn start_ca(site: &Site, records: &str, lifetime_seconds: u32) {
     let switch = &site.switch;
-    let at = switch.address;
     let secret = UPDATE_KEY.rsplit(':').next().unwrap_or_default();
     switch.write(
         "/root/example.com.zone",
@@ -70,7 +69,14 @@ pub fn start_ca(site: &Site, records: &str, lifetime_seconds: u32) {
         ),
     );
     switch.start_daemon("knot", &["knotd", "-c", "/root/knot.conf"]);
-    switch.sh(&format!(
+    wait_for(&site.laptop, "kdig +short ns.example.com", NAME_SERVER);
+    start_pebble(site, switch, lifetime_seconds);
+}
+
+/// Makes Pebble on `machine` the cluster's CA, which the laptop trusts. It asks that machine's name server.
+pub fn start_pebble(site: &Site, machine: &Machine, lifetime_seconds: u32) {
+    let at = machine.address;
+    machine.sh(&format!(
         "openssl req -config /dev/null -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble \
          -addext subjectAltName=IP:{at} -keyout key.pem -out /shared/pebble.pem"
     ));
@@ -79,14 +85,13 @@ pub fn start_ca(site: &Site, records: &str, lifetime_seconds: u32) {
         "certificate": "/shared/pebble.pem", "privateKey": "/root/key.pem",
         "certificateValidityPeriod": lifetime_seconds, "ocspResponderURL": "http://ocsp.example.com",
     }});
-    switch.write("/root/pebble.json", settings.to_string());
+    machine.write("/root/pebble.json", settings.to_string());
     let habits = "PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 PEBBLE_WFE_NONCEREJECT=0";
-    switch.start_daemon(
+    machine.start_daemon(
         "pebble",
         &["sh", "-c", &format!("{habits} exec pebble -config /root/pebble.json -dnsserver {at}:53")],
     );
     wait_for(&site.laptop, &format!("curl -fsS --cacert /shared/pebble.pem https://{at}:15000/roots/0 -o ca.pem"), "");
-    wait_for(&site.laptop, "kdig +short ns.example.com", NAME_SERVER);
     wait_for(&site.hosts[0], &format!("dunlin cert acme https://{at}:14000/dir --root /shared/pebble.pem"), "");
 }
 

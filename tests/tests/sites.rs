@@ -1,9 +1,12 @@
 //! Real hosts at several sites, seen by a visitor on the internet.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::env::dunlin;
+use dunlin_tests::https::{can_run, start_pebble};
 use dunlin_tests::site::{HOME_ROUTER, Machine, Site, Uplink, can_run_systemd, public_address};
 use dunlin_tests::wait::until;
 
@@ -15,7 +18,20 @@ services:
     image: busybox
     command: [sh, -c, 'trap exit TERM; httpd -h /data; while :; do sleep 0.1; done']
     volumes: ['data:/data']
-    x-dunlin: {http: {host: shop.example.com, port: 80, https: false}}
+    x-dunlin: {http: {host: shop.example.com, port: 80}}
+volumes: {data: }";
+
+/// Plain ports on a public host and behind a cloud's NAT, data at home, and replicas that spread over zones.
+const SPREAD: &str = "name: shop
+x-server: &server
+  image: busybox
+  init: true
+  command: [sh, -c, 'hostname >index.html; exec httpd -f']
+services:
+  api: {<<: *server, ports: ['8081:80'], deploy: {placement: {constraints: [node.hostname == h1]}}}
+  web: {<<: *server, ports: ['8082:80'], deploy: {placement: {constraints: [node.hostname == h2]}}}
+  db: {<<: *server, volumes: ['data:/data'], deploy: {placement: {constraints: [node.hostname == h3]}}}
+  worker: {<<: *server, deploy: {replicas: 4, placement: {preferences: [spread: node.labels.zone]}}}
 volumes: {data: }";
 
 /// A resolver that asks the provider of example.com, and follows its delegations.
@@ -26,6 +42,9 @@ const UNBOUND: &str = "server:
   pidfile: ''
   use-syslog: no
   do-ip6: no
+  interface: 0.0.0.0
+  interface-automatic: yes
+  access-control: 0.0.0.0/0 allow
   module-config: iterator
 auth-zone:
   name: example.com
@@ -33,7 +52,7 @@ auth-zone:
   for-downstream: no
 ";
 
-/// Installs the first host, and the others with the join line that it prints. Waits until all know their sites.
+/// Installs the first host, and the others with the join line that it prints.
 fn join_by_printed_line(site: &Site) {
     site.start_engines(site.hosts.len());
     let printed = site.hosts[0].sh("dunlin install 2>&1");
@@ -44,7 +63,9 @@ fn join_by_printed_line(site: &Site) {
         host.sh(&format!("dunlin install --join {line}"));
     }
     site.wait_for_engines();
+}
 
+fn wait_for_sites(site: &Site) {
     until("each node's site", TIMEOUT, || {
         let rows = site.hosts[0].json(&["nodes"])?;
         let has_all = rows
@@ -56,8 +77,18 @@ fn join_by_printed_line(site: &Site) {
     });
 }
 
-/// Creates the records that dunlin has printed, and gives the visitor a resolver.
-fn delegate(visitor: &Machine, printed: &str) {
+/// Waits until the first `count` hosts are entries, and no other.
+fn wait_for_entries(site: &Site, count: usize) {
+    let wanted: Vec<&str> = site.hosts[..count].iter().map(|host| host.name.as_str()).collect();
+    until("the entries", TIMEOUT, || {
+        let entries = site.hosts[0].sh("dunlin nodes --json | jq -r '[.[] | select(.entry).name] | sort[]'");
+        if entries.lines().eq(wanted.iter().copied()) { Ok(()) } else { Err(entries) }
+    });
+}
+
+/// Creates the records that dunlin has printed, and gives all machines a resolver on the laptop.
+fn delegate(site: &Site, printed: &str) {
+    let visitor = &site.laptop;
     let is_record = |line: &&str| matches!(line.split_whitespace().nth(1), Some("NS" | "A" | "CNAME"));
     let records: Vec<&str> = printed.lines().map(str::trim).filter(is_record).collect();
     let apex = "$TTL 3600\nexample.com. SOA ns.example.net. admin.example.net. 1 60 60 60 60";
@@ -65,6 +96,8 @@ fn delegate(visitor: &Machine, printed: &str) {
     visitor.write("/etc/unbound.conf", UNBOUND);
     visitor.write("/etc/resolv.conf", "nameserver 127.0.0.1\n");
     visitor.start_daemon("unbound", &["unbound", "-d", "-c", "/etc/unbound.conf"]);
+    let to_switch = format!("ip daddr {} meta l4proto {{ tcp, udp }} th dport 53", site.switch.address);
+    site.switch.sh(&format!("nft 'add rule ip internet inward {to_switch} dnat to {}'", visitor.address));
 }
 
 /// Waits until a new visitor gets this page from each address that the name has. Returns those addresses.
@@ -83,25 +116,25 @@ fn wait_for_page(visitor: &Machine, wanted: &str) -> Vec<Ipv4Addr> {
 }
 
 fn visit(visitor: &Machine, address: Ipv4Addr) -> Result<String, String> {
-    let route = format!("shop.example.com:80:{address}");
-    visitor.run("curl", &["-fsS", "--max-time", "1", "--resolve", &route, "http://shop.example.com/"])
+    let route = format!("shop.example.com::{address}:");
+    let options = ["-fsSL", "--max-time", "1", "--cacert", "/root/ca.pem", "--connect-to", &route];
+    visitor.run("curl", &[&options[..], &["http://shop.example.com/"]].concat())
 }
 
 #[test]
 #[ignore = "takes five minutes"]
 fn visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_servers() {
-    if !can_run_systemd("visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_servers") {
+    let name = "visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_servers";
+    if !can_run_systemd(name) || !can_run(name, &["unbound"]) {
         return;
     }
     let mut site = Site::across(&[Uplink::Cloud; 3]);
     join_by_printed_line(&site);
+    wait_for_entries(&site, 3);
     site.hosts[0].sh("dunlin volume protect failover");
-    until("three entries", TIMEOUT, || {
-        let rows = site.hosts[0].json(&["nodes"])?;
-        if (0..3).all(|n| rows[n]["entry"] == true) { Ok(()) } else { Err(rows.to_string()) }
-    });
+    start_pebble(&site, &site.laptop, 90 * 86_400);
     site.hosts[0].deploy("shop", SHOP);
-    delegate(&site.laptop, &site.hosts[0].sh("dunlin address add in.example.com"));
+    delegate(&site, &site.hosts[0].sh("dunlin address add in.example.com"));
 
     for cut in ["home", "other", "home"] {
         let page = format!("written before a cut of the {cut}");
@@ -124,6 +157,7 @@ fn visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_serv
         site.wait_for_engines();
     }
 
+    assert!(site.laptop.log("pebble").contains("Issued certificate"));
     for number in 1..=3 {
         let server = format!("@{}", public_address(number));
         for name in ["web.shop.dunlin.internal", "example.org"] {
@@ -141,10 +175,11 @@ fn site_on_the_only_server_answers_each_request_while_the_home_is_offline() {
     }
     let site = Site::across(&[Uplink::Public, Uplink::Home, Uplink::Home]);
     join_by_printed_line(&site);
+    wait_for_sites(&site);
     let server = &site.hosts[0];
     assert_eq!(server.sh("dunlin nodes").lines().filter(|row| row.contains(&HOME_ROUTER.to_string())).count(), 2);
     server.sh("dunlin volume protect failover; dunlin node cordon h2; dunlin node cordon h3");
-    server.deploy("shop", SHOP);
+    server.deploy("shop", &SHOP.replace("port: 80", "port: 80, https: false"));
     server.sh("dunlin node uncordon h2; dunlin node uncordon h3");
     inside(server, "shop/web", "echo open >/data/index.html; sync");
     wait_for_writes(server, "shop_data");
@@ -164,4 +199,50 @@ fn site_on_the_only_server_answers_each_request_while_the_home_is_offline() {
     keep_visiting(Duration::from_secs(30));
     site.wait_for_engines();
     assert_eq!(host_of(&site, "shop/web"), 0);
+}
+
+/// Each host's labels and containers, and the pages that the internet gets at the ports of [`SPREAD`].
+fn describe_cluster(site: &Site) -> Vec<String> {
+    let mut facts = vec![site.hosts[0].sh("dunlin nodes --json | jq -c 'sort_by(.name)[] | [.name, .labels]'")];
+    let containers = "docker ps -q --filter label=dunlin.replica | xargs -r docker inspect -f '{{.Id}} {{.State.Pid}}'";
+    facts.extend(site.hosts.iter().map(|host| host.sh(&format!("{containers} | sort"))));
+    for address in [public_address(1), public_address(2)] {
+        for port in [8081, 8082] {
+            let page = site.laptop.run("curl", &["-fsS", "--max-time", "5", &format!("{address}:{port}")]);
+            facts.push(format!("{address}:{port} {}", page.as_deref().unwrap_or("closed")));
+        }
+    }
+    facts
+}
+
+#[test]
+#[ignore = "takes three minutes, and needs the binary of `.ci/previous 0fa1a865`"]
+fn cluster_of_the_fourth_release_keeps_its_zones_ports_and_placements_through_the_upgrade() {
+    if !can_run_systemd("cluster_of_the_fourth_release_keeps_its_zones_ports_and_placements_through_the_upgrade") {
+        return;
+    }
+    let older = PathBuf::from(std::env::var_os("DUNLIN_FOURTH_RELEASE").expect("DUNLIN_FOURTH_RELEASE names 0.4.0"));
+    let site = Site::across(&[Uplink::Public, Uplink::Cloud, Uplink::Home, Uplink::Home]);
+    for host in &site.hosts {
+        host.install(&older);
+    }
+    join_by_printed_line(&site);
+    let server = &site.hosts[0];
+    server.sh("dunlin node label h1 zone=rented; dunlin node label h2 zone=rented");
+    server.sh("dunlin node label h3 zone=cellar; dunlin node label h4 zone=cellar");
+    server.deploy("shop", SPREAD);
+    let before = describe_cluster(&site);
+    assert!(before.iter().any(|fact| fact.starts_with("198.51.100.2:8082") && !fact.ends_with("closed")), "{before:?}");
+
+    for host in &site.hosts {
+        host.install(dunlin());
+        host.sh("/usr/bin/systemctl restart dunlin");
+        site.wait_for_engines();
+    }
+    wait_for_sites(&site);
+    wait_for_entries(&site, 2);
+    until_shown(server, &["ps"], "198.51.100.2:8082");
+    // The release has chosen h2 for its zone and its private address, and could not reach it.
+    assert_eq!(wait_for_writes(&site.hosts[2], "shop_data"), "h4");
+    assert_eq!(describe_cluster(&site), before);
 }

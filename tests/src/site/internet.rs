@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! public host 198.51.100.N ---------------------+
-//! cloud host 10.0.0.N, mapped to 198.51.100.N --+- switch --- laptop 203.0.113.7
+//! cloud host 10.0.0.N, mapped to 198.51.100.N --+- switch --- laptop 198.51.100.100
 //! home hosts 10.79.0.N, behind 192.0.2.2 -------+
 //! ```
 

@@ -162,6 +162,7 @@ impl Network {
             let has_news = |wanted: &Wanted| {
                 wanted.boots != read_boots(node, &wanted.map)
                     || wanted.needs_relays != needs_relays(node)
+                    || wanted.expects_knock != node.view().may_become_entry()
                     || wanted.distant_keys != list_distant_keys(node, &wanted.map)
             };
             active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_news);
@@ -177,6 +178,7 @@ impl Network {
         let wanted = Wanted {
             boots: read_boots(node, &map),
             needs_relays: needs_relays(node),
+            expects_knock: node.view().may_become_entry(),
             distant_keys: list_distant_keys(node, &map),
             map: Arc::clone(&map),
             keys: Arc::new(active.keys.refresh(node.view(), keyring)),

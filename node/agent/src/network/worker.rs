@@ -33,6 +33,8 @@ pub(super) struct Wanted {
     pub(super) boots: BTreeMap<NodeId, u64>,
     /// True if any two hosts may not reach each other directly.
     pub(super) needs_relays: bool,
+    /// True if this host becomes an entry once a knock reaches its relay.
+    pub(super) expects_knock: bool,
     /// The tunnel keys of the hosts at other sites.
     pub(super) distant_keys: BTreeSet<[u8; 32]>,
     /// The certificates of the HTTP routes.
@@ -285,6 +287,9 @@ impl Worker {
             boot: wanted.boots.get(&peer.node).copied().unwrap_or_default(),
         };
         self.tunnel.set_broken_path(wanted.needs_relays);
+        if wanted.expects_knock {
+            self.tunnel.expect_knock();
+        }
         self.tunnel.set_peers(&plan.peers.iter().map(peer).collect::<Vec<_>>())?;
         self.tunnel.set_routes(&addresses, &routes, &pools)
     }

@@ -172,7 +172,12 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         && (group.state != CopyState::Copying || group.members.keys().any(|it| view.is_just_rolled_back(it)))
     {
         let first = group.members.keys().next().unwrap_or(volume);
-        notes.push(format!("its home is down; `dunlin volume promote {first}` continues on {standby}"));
+        let state = if view.may_be_cut_off_from(group.home) {
+            "no other site answers, so its home may still run"
+        } else {
+            "its home is down"
+        };
+        notes.push(format!("{state}; `dunlin volume promote {first}` continues on {standby}"));
     }
     notes.extend(group.concerns.iter().filter_map(|(concern, text)| match concern {
         Concern::Waiting => Some(format!("{} {text}", home_name(view, group.home))),

@@ -140,6 +140,21 @@ impl View {
         &self.sites
     }
 
+    /// True if this node is alone behind its NAT, and no other site has reached it there.
+    #[must_use]
+    pub fn may_become_entry(&self) -> bool {
+        let facts = &self.sites.facts;
+        let Some(own) = facts.get(&self.me()) else { return false };
+        !self.sites.accepts_peers(self.me()) && facts.values().filter(|it| it.outside == own.outside).count() == 1
+    }
+
+    /// True if a node is at another site, and no node at another site is up. The node may then be healthy, and this
+    /// site's uplink down.
+    pub(crate) fn may_be_cut_off_from(&self, node: NodeId) -> bool {
+        let is_distant = |node| self.sites.are_apart(self.me(), node);
+        is_distant(node) && !self.nodes().keys().any(|other| is_distant(*other) && self.is_up(*other))
+    }
+
     /// Derives the sites again if a node's new header changes what they depend on.
     pub(super) fn update_sites(&mut self, node: NodeId, header: Option<&NodeHeader>) {
         let own = header.and_then(Facts::of);
@@ -159,6 +174,7 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::{Exposure, NodeName};
 
     use super::*;
@@ -231,6 +247,30 @@ mod tests {
             view_of(&[("192.168.1.11", unknown), ("192.168.1.12", behind("192.0.2.2")), ("198.51.100.3", unknown)]);
         assert!(!view.sites().are_apart(id(1), id(2)));
         assert!(view.sites().are_apart(id(1), id(3)));
+    }
+
+    #[test]
+    fn only_a_node_that_is_alone_behind_its_nat_may_become_an_entry() {
+        let alone = ("10.0.0.11", behind("198.51.100.2"));
+        assert!(view_of(&[alone]).may_become_entry());
+        assert!(!view_of(&[alone, ("10.0.0.12", alone.1)]).may_become_entry());
+        assert!(!view_of(&[("10.0.0.11", Exposure { is_reached: true, ..alone.1 })]).may_become_entry());
+        assert!(!view_of(&[("10.0.0.11", Exposure::default())]).may_become_entry());
+    }
+
+    #[test]
+    fn site_may_be_cut_off_only_while_no_other_site_is_up() {
+        let home = ("192.168.1.11", behind("192.0.2.2"));
+        let mut view = view_of(&[home, home, ("198.51.100.3", Exposure::default()), ("10.0.0.4", behind("192.0.2.4"))]);
+        view.set_member(id(1), MemberState::Alive);
+        for n in 2..=4 {
+            view.set_member(id(n), MemberState::Down);
+        }
+        assert!(view.may_be_cut_off_from(id(3)));
+        assert!(!view.may_be_cut_off_from(id(2)));
+
+        view.set_member(id(4), MemberState::Alive);
+        assert!(!view.may_be_cut_off_from(id(3)));
     }
 
     #[test]

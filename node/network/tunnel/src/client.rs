@@ -10,13 +10,20 @@ use crate::control::{self, Request, Summary};
 
 /// A connection to the process.
 #[derive(Debug)]
-pub(crate) struct Client(BufReader<UnixStream>);
+pub(crate) struct Client {
+    stream: BufReader<UnixStream>,
+    version: u32,
+}
 
 impl Client {
     pub(crate) fn connect(directory: &Path) -> io::Result<Self> {
-        let mut reader = BufReader::new(dunlin_daemon::connect(directory)?);
-        control::check_greeting(&control::read_message(&mut reader)?)?;
-        Ok(Self(reader))
+        let mut stream = BufReader::new(dunlin_daemon::connect(directory)?);
+        let version = control::parse_greeting(&control::read_message(&mut stream)?)?;
+        Ok(Self { stream, version })
+    }
+
+    pub(crate) const fn ignores_knocks(&self) -> bool {
+        self.version < control::KNOCK_VERSION
     }
 
     /// Stops any running tunnel process, starts a new one, and connects to it.
@@ -28,13 +35,13 @@ impl Client {
 
     pub(crate) fn request(&mut self, request: &Request) -> io::Result<String> {
         let mut exchange = || {
-            self.0.get_mut().write_all((request.encode() + "\n").as_bytes())?;
-            control::read_message(&mut self.0)
+            self.stream.get_mut().write_all((request.encode() + "\n").as_bytes())?;
+            control::read_message(&mut self.stream)
         };
         let reply = exchange();
         if reply.is_err() {
             // Close the connection, so that a late reply is not mistaken for the reply to the next request.
-            let _ = self.0.get_ref().shutdown(std::net::Shutdown::Both);
+            let _ = self.stream.get_ref().shutdown(std::net::Shutdown::Both);
         }
         control::parse_reply(reply?)
     }

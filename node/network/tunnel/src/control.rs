@@ -1,7 +1,7 @@
 //! The protocol on the control socket of the tunnel's process.
 //!
 //! The process outlives upgrades, so a later agent must be able to talk to it. The process first sends
-//! `tunnel version=1`. A message is a series of lines that ends with an empty line. A line is a word followed by
+//! `tunnel version=2`. A message is a series of lines that ends with an empty line. A line is a word followed by
 //! `name=value` fields. Readers skip unknown lines and fields, and the process answers an unknown request with the
 //! error `EOPNOTSUPP`. A later version may add to the protocol, but never changes the meaning of existing messages.
 
@@ -16,7 +16,9 @@ use ipnet::IpNet;
 use crate::peer::{Action, PeerState, PeerUpdate};
 use crate::{PrivateKey, PublicKey};
 
-pub(crate) const GREETING: &str = "tunnel version=1\n\n";
+pub(crate) const GREETING: &str = "tunnel version=2\n\n";
+/// The first version whose relay answers a knock.
+pub(crate) const KNOCK_VERSION: u32 = 2;
 const MAX_MESSAGE: u64 = 16 << 20;
 const ACTIONS: [(Action, &str); 4] =
     [(Action::Configure, "configure"), (Action::Call, "call"), (Action::Reset, "reset"), (Action::Remove, "remove")];
@@ -118,8 +120,9 @@ pub(crate) fn read_message(reader: &mut impl BufRead) -> io::Result<String> {
     }
 }
 
-pub(crate) fn check_greeting(greeting: &str) -> io::Result<()> {
-    field::<u32>(lines(greeting, "tunnel").next().unwrap_or_default(), "version").map(drop)
+/// Reads the process's version from its greeting.
+pub(crate) fn parse_greeting(greeting: &str) -> io::Result<u32> {
+    field(lines(greeting, "tunnel").next().unwrap_or_default(), "version")
 }
 
 pub(crate) fn encode_reply(reply: io::Result<String>) -> String {

@@ -165,6 +165,14 @@ impl Device {
         }
     }
 
+    /// True if a process of 0.4.0 serves the device or the relay.
+    pub(crate) fn ignores_knocks(&self) -> bool {
+        match &self.backend {
+            Backend::Kernel { relay, .. } => relay.as_ref().is_some_and(Client::ignores_knocks),
+            Backend::UserSpace { process, .. } => process.ignores_knocks(),
+        }
+    }
+
     /// Returns a count that changes when any peer's counters change, or `None` if the tunnel's process should run but
     /// does not answer.
     pub(crate) fn count_packets(&mut self, link: &Link) -> Option<u64> {

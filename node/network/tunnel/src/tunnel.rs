@@ -50,6 +50,8 @@ pub struct Config {
 pub enum Repair {
     /// The process had died or hung.
     Process,
+    /// The process was too old to answer knocks.
+    OldProcess,
     /// The device was deleted, down, or had another MTU.
     Device,
     /// An address or a route was missing or changed.
@@ -60,6 +62,7 @@ impl fmt::Display for Repair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Process => "restarted the tunnel's process",
+            Self::OldProcess => "replaced the tunnel's process of an older dunlin",
             Self::Device => "restored the tunnel's device",
             Self::Routes => "restored the tunnel's addresses and routes",
         })
@@ -86,6 +89,8 @@ pub struct Tunnel {
     /// The device's packet count when its peers were last read. `None` makes the next tick read the peers.
     packets: Option<u64>,
     next_audit: Instant,
+    /// True if the next tick replaces a process that ignores knocks.
+    expects_knock: bool,
 }
 
 impl Tunnel {
@@ -109,6 +114,7 @@ impl Tunnel {
             relay_members: None,
             packets: None,
             next_audit: Instant::now() + AUDIT_PERIOD,
+            expects_knock: false,
         };
         tunnel.check_routes()?;
         Ok(tunnel)
@@ -136,6 +142,12 @@ impl Tunnel {
     /// relays, also in a cluster on one subnet. It takes effect with the next [`tick`](Self::tick).
     pub fn set_broken_path(&mut self, has_broken_path: bool) {
         self.paths.set_broken_path(Instant::now(), has_broken_path);
+    }
+
+    /// Lets the next [`tick`](Self::tick) replace a process that cannot answer a [`knock`](crate::knock). That drops
+    /// the packets in its sessions, so an upgrade keeps the process otherwise.
+    pub const fn expect_knock(&mut self) {
+        self.expects_knock = true;
     }
 
     /// Replaces the set of peers. Only the differences are applied, and a peer that has roamed to a working endpoint
@@ -195,7 +207,12 @@ impl Tunnel {
             self.routing.find_link(&self.config.device).map_err(Error::during("look for the tunnel's device"))?;
         let is_intact =
             |link: &Link| link.index == self.device.index && link.is_up && link.mtu == u32::from(self.config.mtu);
+        let is_too_old = std::mem::take(&mut self.expects_knock) && self.device.ignores_knocks();
         let repair = match link.filter(is_intact).map(|link| self.device.count_packets(&link)) {
+            _ if is_too_old => {
+                stop_process(&self.config.directory)?;
+                Repair::OldProcess
+            }
             Some(Some(packets)) => return Ok(Some(packets)),
             Some(None) => {
                 // Do not wait a second time for a process that hangs.

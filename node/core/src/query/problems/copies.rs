@@ -113,6 +113,12 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             };
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
         }
+        CopyState::Current | CopyState::Behind { .. } if view.may_be_cut_off_from(group.home) => {
+            let text = format!("is on {home}, which may still run: no other site answers; {standby} is its standby");
+            let remedy =
+                format!("dunlin nodes # check this site's uplink; if {home} is lost: dunlin volume promote {first}");
+            Some(of_all(ProblemReason::HomeDown, text, &remedy))
+        }
         CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_) if !view.is_up(group.home) => {
             let also = if group.standby.is_some_and(|node| view.is_up(node)) { "" } else { ", and is down too" };
             let text = format!("is on {home}, which is down; {standby} is its standby{also}");
