@@ -99,9 +99,7 @@ impl Agent {
     ) -> impl Future<Output = io::Result<()>> + use<> {
         let view = self.node.view();
         let target = find_dial_back_target(view, incoming.peer, incoming.source());
-        // A node that has been reached at this address stays an entry while its relay restarts.
-        let header = view.nodes().get(&incoming.peer).and_then(|known| known.stated());
-        let network = header.filter(|header| header.reached_address() != target).and_then(|it| it.network.as_ref());
+        let network = view.nodes().get(&incoming.peer).and_then(|known| known.stated()?.network.as_ref());
         let relay_port = network.and_then(|network| dunlin_tunnel::relay_port(network.tunnel.port));
         answer(target, relay_port, nonce, incoming)
     }

@@ -15,7 +15,7 @@ use crate::view::View;
 
 /// The pause between two questions. It bounds how long a renumbered NAT goes unnoticed. A guess.
 const PERIOD: Duration = Duration::from_secs(15);
-/// The questions that follow each other without that pause, after a start or an answer that raises a doubt. A guess.
+/// The questions that follow each other without that pause, after a start or a new outside address. A guess.
 const QUICK_QUESTIONS: u8 = 5;
 /// The dial-backs in a row that must fail before a node counts as not reached. A guess.
 const MAX_MISSES: u8 = 3;
@@ -210,7 +210,8 @@ impl ExposureTracker {
             // The fault may be the witness's own firewall, so the next one is asked.
             self.trusted = None;
             self.misses += 1;
-            self.quick_questions = QUICK_QUESTIONS;
+            // A relay misses knocks while it starts, so the misses have to last.
+            self.quick_questions = 0;
             self.exposure.is_reached = self.misses < MAX_MISSES;
         }
     }
@@ -321,6 +322,13 @@ mod tests {
         }
         answer(&mut tracker, ROUTER, false);
         assert!(!tracker.exposure().is_reached);
+    }
+
+    #[test]
+    fn missed_dial_back_after_a_start_is_checked_only_after_the_pause() {
+        let mut tracker = behind_router(true);
+        answer(&mut tracker, ROUTER, false);
+        assert_eq!(tracker.start_question(&two_servers(), Instant::ZERO + Duration::from_secs(1)), None);
     }
 
     #[test]

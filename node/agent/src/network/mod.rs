@@ -162,7 +162,7 @@ impl Network {
             let has_news = |wanted: &Wanted| {
                 wanted.boots != read_boots(node, &wanted.map)
                     || wanted.needs_relays != needs_relays(node)
-                    || wanted.expects_knock != node.view().may_become_entry()
+                    || wanted.expects_knock != expects_knock(node)
                     || wanted.distant_keys != list_distant_keys(node, &wanted.map)
             };
             active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_news);
@@ -178,7 +178,7 @@ impl Network {
         let wanted = Wanted {
             boots: read_boots(node, &map),
             needs_relays: needs_relays(node),
-            expects_knock: node.view().may_become_entry(),
+            expects_knock: expects_knock(node),
             distant_keys: list_distant_keys(node, &map),
             map: Arc::clone(&map),
             keys: Arc::new(active.keys.refresh(node.view(), keyring)),
@@ -296,6 +296,11 @@ impl Active {
 /// only a host with a relay can answer a witness's knock.
 fn needs_relays(node: &Node) -> bool {
     node.has_broken_path() || !node.view().sites().is_empty()
+}
+
+/// True if a tunnel process that ignores knocks has to go. A trial keeps it, because the new binary may be rejected.
+fn expects_knock(node: &Node) -> bool {
+    node.view().may_become_entry() && !crate::upgrade::trial::is_on_trial()
 }
 
 /// The tunnel keys of the hosts at other sites.

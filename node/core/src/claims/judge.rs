@@ -10,6 +10,7 @@ use dunlin_gossip::model::{
     TaintEffect, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Instant;
+use dunlin_gossip::wire::RecordId;
 use dunlin_placement::{
     self as placement, Candidate, HeldPorts, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix,
 };
@@ -253,7 +254,9 @@ fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current:
         let yields = || {
             let theirs = claim(node, other);
             // A node is heard again before its records arrive, and those of its last boot may still say "ready".
-            let is_current = cluster.gossip.state().generation_of(node) >= cluster.gossip.member_generation(node);
+            let written = cluster.gossip.state().value(&RecordId::allocation(node, other_id));
+            let boot = written.and_then(|record| Some(record.author()?.generation));
+            let is_current = boot >= cluster.gossip.member_generation(node);
             decide_by_entry(view, &record.replica, &mine, &theirs, other.ready && is_current, prefer)
                 .unwrap_or_else(|| rules::yields(&mine, record.phase, &theirs, other.phase, prefer))
         };

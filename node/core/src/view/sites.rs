@@ -145,7 +145,11 @@ impl View {
     pub fn may_become_entry(&self) -> bool {
         let facts = &self.sites.facts;
         let Some(own) = facts.get(&self.me()) else { return false };
-        !self.sites.accepts_peers(self.me()) && facts.values().filter(|it| it.outside == own.outside).count() == 1
+        // A neighbour that has yet to learn its outside address may share this one.
+        let knows_neighbour = own.neighbour.is_none_or(|node| facts.contains_key(&node));
+        knows_neighbour
+            && !self.sites.accepts_peers(self.me())
+            && facts.values().filter(|it| it.outside == own.outside).count() == 1
     }
 
     /// True if a node is at another site, and no node at another site is up. The node may then be healthy, and this
@@ -255,6 +259,8 @@ mod tests {
         assert!(view_of(&[alone]).may_become_entry());
         assert!(!view_of(&[alone, ("10.0.0.12", alone.1)]).may_become_entry());
         assert!(!view_of(&[("10.0.0.11", Exposure { is_reached: true, ..alone.1 })]).may_become_entry());
+        let beside_older = ("10.0.0.11", Exposure { neighbour: Some(id(2)), ..alone.1 });
+        assert!(!view_of(&[beside_older, ("10.0.0.12", Exposure::default())]).may_become_entry());
         assert!(!view_of(&[("10.0.0.11", Exposure::default())]).may_become_entry());
     }
 
