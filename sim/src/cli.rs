@@ -15,12 +15,13 @@ use crate::report;
 pub use crate::report::Report;
 pub use crate::report::json::{DurationSamples, Outcome};
 pub use crate::report::terminal::view;
+use crate::runner::{Run, Threads, run_one};
 use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
 pub use crate::search::shrink::{Progress, Shrunk};
 pub use crate::search::story::tell;
 use crate::search::swarm;
 use crate::trace::causes::rerun::find_causes;
-pub use crate::trace::progress::ProgressCounters;
+pub use crate::trace::progress::{Notice, ProgressCounters};
 use crate::trace::recording::Recording;
 use crate::world::World;
 
@@ -224,7 +225,7 @@ pub fn read_node<T>(scenario: Scenario, seed: u64, read: impl FnOnce(&Node, Wall
     let time = scenario.end.saturating_sub(1);
     let mut world = World::new(Arc::new(scenario), Seed(seed));
     world.advance(time);
-    let (host, node) = world.hosts.iter().find_map(|host| Some((host, host.node.as_deref()?)))?;
+    let (host, node) = world.hosts.iter().find_map(|host| Some((host, host.node.get()?)))?;
     Some(read(node, host.clock.wall(world.now)))
 }
 
@@ -238,9 +239,6 @@ pub(crate) fn run_generated(scenario: Scenario, seed: u64, watch: &ProgressCount
     let mut runs = run_source(&Source::Fixed(Arc::new(scenario)), &options, false, watch)?;
     runs.pop().map(|(outcome, _)| outcome).ok_or_else(|| "nothing has run".to_owned())
 }
-
-/// The outcome of a run, and its recording if one was requested.
-type Run = (Outcome, Option<Recording>);
 
 /// Validates options without running anything, so that a series of runs does not fail only at its last entry.
 ///
@@ -300,6 +298,7 @@ fn run_source(
     let last = *options.seeds.end();
     let next = AtomicU64::new(first);
     let jobs = options.jobs.max(1).min(usize::try_from(last - first + 1).unwrap_or(usize::MAX));
+    watch.expect_memory(source.scenario(first, options.nodes).estimate_memory().saturating_mul(jobs as u64));
     let work = || {
         let mut done = Vec::new();
         loop {
@@ -307,7 +306,9 @@ fn run_source(
             if seed > last {
                 return done;
             }
-            let (mut outcome, recording) = run_one(source.scenario(seed, options.nodes), seed, is_recorded, watch);
+            let scenario = source.scenario(seed, options.nodes);
+            let threads = Threads::choose(&scenario, jobs);
+            let (mut outcome, recording) = run_one(&scenario, seed, threads, is_recorded, watch);
             let again = options.again(seed);
             for broken in &mut outcome.violations {
                 broken.detail.push_str(&format!(" [again: {again}]"));
@@ -364,7 +365,9 @@ pub struct Replayed {
 /// The file cannot be read or is not a trace file.
 pub fn replay(file: &str, watch: &ProgressCounters) -> Result<Replayed, String> {
     let (scenario, recorded) = load_trace(file)?;
-    let (outcome, _) = run_one(Arc::new(scenario), recorded.seed, false, watch);
+    watch.expect_memory(scenario.estimate_memory());
+    let threads = Threads::choose(&scenario, 1);
+    let (outcome, _) = run_one(&Arc::new(scenario), recorded.seed, threads, false, watch);
     Ok(Replayed { is_same: outcome.trace_hash == recorded.trace_hash, outcome, recorded: recorded.breaks })
 }
 
@@ -385,25 +388,6 @@ fn load_trace(file: &str) -> Result<(Scenario, Recorded), String> {
     let recorded =
         recorded.ok_or_else(|| format!("{file}: has no `recorded`; `dunlin sim run {file}` runs a scenario"))?;
     Ok((scenario, recorded))
-}
-
-/// Runs one seed. The real clock is read only for the report's `wall_s`; the simulated world cannot see it.
-#[allow(clippy::disallowed_methods, reason = "measures the simulator, not the simulated")]
-fn run_one(scenario: Arc<Scenario>, seed: u64, is_recorded: bool, watch: &ProgressCounters) -> Run {
-    let begin = std::time::Instant::now();
-    watch.start_seed(scenario.end);
-    let mut world = World::new(scenario, Seed(seed));
-    if is_recorded {
-        world.start_recording();
-    }
-    let is_finished = world.advance_watched(world.scenario.end, watch);
-    let recording = world.take_recording();
-    if !is_finished {
-        return (Outcome::of_interrupted(world, begin.elapsed().as_secs_f64()), recording);
-    }
-    let outcome = Outcome::of(world, begin.elapsed().as_secs_f64());
-    watch.finish_seed(!outcome.violations.is_empty());
-    (outcome, recording)
 }
 
 #[cfg(test)]

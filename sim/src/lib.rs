@@ -18,6 +18,7 @@ pub mod cli;
 mod fault;
 mod operators;
 mod report;
+mod runner;
 pub mod scenario;
 pub mod search;
 mod shell;

@@ -55,24 +55,20 @@ fn unknown_score_part_is_rejected_with_valid_values() -> Result<(), std::io::Err
 }
 
 #[test]
-fn large_scenario_from_pipe_has_same_trace_with_and_without_huge_pages() -> Result<(), Box<dyn std::error::Error>> {
+fn large_scenario_from_pipe_has_same_trace_with_all_threads_and_with_half() -> Result<(), Box<dyn std::error::Error>> {
     let world = "name: x\nabout: y\nhosts: 300\nstart: joined\nservices: [{name: web, replicas: 1}]\ntimeline: []\n\
                  settle: 1s\nend: 2s\n";
-    // If the user has set `GLIBC_TUNABLES`, dunlin does not enable huge pages.
-    let hash = |tunables: Option<&str>| -> Result<String, Box<dyn std::error::Error>> {
+    let hash_first_seed = |jobs: &str| -> Result<String, Box<dyn std::error::Error>> {
         let (reader, mut writer) = std::io::pipe()?;
         writer.write_all(world.as_bytes())?;
         drop(writer);
         let mut dunlin = Command::new(env::dunlin());
-        dunlin
-            .args(["sim", "run", "/dev/stdin", "--nodes", "300", "--json"])
-            .stdin(reader)
-            .env_remove("GLIBC_TUNABLES");
-        let result = dunlin.envs(tunables.map(|value| ("GLIBC_TUNABLES", value))).output()?;
-        let text: serde_json::Value = serde_json::from_slice(&result.stdout)?;
-        Ok(text["trace_hash"].as_str().ok_or("no trace hash")?.to_owned())
+        dunlin.args(["sim", "run", "/dev/stdin", "--seeds", "1..2", "--jobs", jobs, "--json"]).stdin(reader);
+        let outcomes: serde_json::Value = serde_json::from_slice(&dunlin.output()?.stdout)?;
+        Ok(outcomes[0]["trace_hash"].as_str().ok_or("no trace hash")?.to_owned())
     };
-    assert_eq!(hash(None)?, hash(Some("glibc.malloc.check=0"))?);
+    // Two jobs share the processors, so each world has half the threads.
+    assert_eq!(hash_first_seed("1")?, hash_first_seed("2")?);
     Ok(())
 }
 

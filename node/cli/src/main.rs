@@ -4,6 +4,7 @@
 //! codes: 0 success, 1 failure, 2 invalid usage or input, 3 timeout.
 #![deny(unsafe_code)]
 
+mod allocator;
 mod args;
 mod changes;
 mod client;

@@ -95,7 +95,7 @@ fn fault(world: &World, all: &[Published], host: &Host, open: &OpenPort) -> Opti
         return Some(format!("host {no} opens {port} for {service}, which does not publish it"));
     };
     // The rules of an earlier agent are frozen, and were checked against that agent's claims.
-    let author = host.node.as_deref().filter(|_| !host.network.has_inherited_rules);
+    let author = host.node.get().filter(|_| !host.network.has_inherited_rules);
     let has_replica = author.is_none_or(|node| node_view::holds_replica(node, service, host.id));
     for interface in interfaces(host).iter().filter(|it| open.addresses.contains(&it.address)) {
         let is_asked = published.scope == PublishScope::Public || has_replica && interface.is_published;
@@ -146,7 +146,7 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
 /// Describes what is wrong at a host's LAN address. The `rivals` publish one port, the lowest rank first.
 fn gap(world: &World, host: &Host, rivals: &[Published]) -> Option<String> {
     let no = host.no;
-    let node = host.node.as_deref()?;
+    let node = host.node.get()?;
     let local = rivals.iter().find(|it| node_view::holds_replica(node, &it.service, host.id));
     let Published { service, port, scope, .. } = local.or_else(|| rivals.first())?;
     // A container that started before its node took part keeps its binding in the engine.
@@ -172,7 +172,7 @@ fn gap(world: &World, host: &Host, rivals: &[Published]) -> Option<String> {
         return Some(format!("{port} on host {no} belongs to {}, and not to {service}", open.service));
     }
     // A lost host keeps the port open in its LAN. A reinstalled host was lost under its earlier name.
-    let may_hold = |other: &Host| match other.node.as_deref() {
+    let may_hold = |other: &Host| match other.node.get() {
         Some(node) if world.is_managed(other.no) && other.reinstalls == 0 => {
             node_view::holds_replica(node, service, other.id)
         }
@@ -255,7 +255,7 @@ end: 60s
         world.advance(30 * SECOND);
         assert_eq!(world.checks.violations, []);
         for host in &mut world.hosts {
-            let mut map = host.node.as_ref().and_then(|node| node.network_map()).expect("a map");
+            let mut map = host.node.get().and_then(|node| node.network_map()).expect("a map");
             falsify(host.no, &mut map);
             host.network.impose(&map, host.id, sees_listener && host.network.has_listener);
         }

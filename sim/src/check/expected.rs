@@ -16,7 +16,7 @@ use crate::world::net::HostNo;
 
 /// The services that the cluster wants to run. Any node's view will do, since P1 makes them equal.
 pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Vec::new() };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.get()) else { return Vec::new() };
     let keys = world.scenario.services.iter().flat_map(|line| list_keys(line, world.scenario.hosts));
     keys.filter_map(|key| node_view::service(node, &key).map(|(_, service)| (key, service))).collect()
 }
@@ -38,22 +38,22 @@ pub(super) fn has_data(service: &Service) -> bool {
 
 /// True if a host is not half dead, cordoned or drained. Any node's view will do, since P1 makes them equal.
 pub(crate) fn is_schedulable(world: &World, host: &Host) -> bool {
-    let node = world.checked_hosts().find_map(|host| host.node.as_ref());
+    let node = world.checked_hosts().find_map(|host| host.node.get());
     !host.is_half_dead()
         && node.is_none_or(|node| !node_view::is_cordoned(node, host.id) && !node_view::is_drained(node, host.id))
 }
 
 /// True if a host is drained, in the view of any node.
 pub(super) fn is_drained(world: &World, no: HostNo) -> bool {
-    let node = world.checked_hosts().find_map(|host| host.node.as_ref());
+    let node = world.checked_hosts().find_map(|host| host.node.get());
     node.is_some_and(|node| node_view::is_drained(node, world.hosts[no as usize].id))
 }
 
 /// True if a majority of the voters is up, by the newest list that any checked node knows. Without one, replicas with
 /// `partition: majority` need not run.
 pub(super) fn has_voters(world: &World) -> bool {
-    let nodes = world.checked_hosts().filter_map(|host| host.node.as_ref());
-    let Some(list) = nodes.map(|node| node_view::voters(node)).max_by_key(|list| list.version) else { return false };
+    let nodes = world.checked_hosts().filter_map(|host| host.node.get());
+    let Some(list) = nodes.map(node_view::voters).max_by_key(|list| list.version) else { return false };
     let is_there = |host: &&Host| host.is_up() && list.voters.contains(&host.id);
     world.checked_hosts().filter(is_there).count() >= VoterList::majority(list.voters.len())
 }
@@ -89,7 +89,7 @@ pub(super) fn suitable(world: &World, replica: &ReplicaKey, service: &Service) -
     if own.model.is_none() && own.port.is_none() && !lines.iter().any(keeps_off) {
         return None;
     }
-    let node = world.checked_hosts().find_map(|host| host.node.as_ref())?;
+    let node = world.checked_hosts().find_map(|host| host.node.get())?;
     Some(node_view::suits(node, replica, &service.spec))
 }
 
@@ -98,7 +98,7 @@ pub(super) fn room(world: &World, host: &Host) -> Resources {
     let used = world.truth.used(host.no);
     let holds_more = world.scenario.services.iter().any(|line| line.behaviour.bad_version > 0);
     let claimed =
-        host.node.as_ref().filter(|_| holds_more).map(|node| node_view::stated(node, host.id)).unwrap_or_default();
+        host.node.get().filter(|_| holds_more).map(|node| node_view::stated(node, host.id)).unwrap_or_default();
     host.capacity.minus(&used.max_each(&claimed))
 }
 

@@ -115,7 +115,7 @@ end: 60s
         assert_eq!(world.checks.violations, []);
         let ids: Vec<NodeId> = world.hosts.iter().map(|host| host.id).collect();
         for host in &mut world.hosts {
-            let mut map = host.node.as_ref().and_then(|node| node.network_map()).expect("a map");
+            let mut map = host.node.get().and_then(|node| node.network_map()).expect("a map");
             falsify(host.no, &ids, &mut map);
             host.network.impose(&map, host.id, false);
         }

@@ -11,13 +11,13 @@ use crate::world::net::HostNo;
 /// The highest count of leftover records on any agent, and the host that has it.
 fn remains(world: &World) -> Option<(u64, HostNo)> {
     let exists = |node| world.by_id.contains_key(&node);
-    world.checked_hosts().filter_map(|host| Some((node_view::remains(host.node.as_ref()?, exists), host.no))).max()
+    world.checked_hosts().filter_map(|host| Some((node_view::remains(host.node.get()?, exists), host.no))).max()
 }
 
 impl World {
     /// How often the running agents have renewed their identities.
     pub(crate) fn renewals(&self) -> u64 {
-        self.hosts.iter().filter_map(|host| host.node.as_ref()).map(|node| node.gossip().renewals()).sum()
+        self.hosts.iter().filter_map(|host| host.node.get()).map(|node| node.gossip().renewals()).sum()
     }
 }
 
@@ -28,7 +28,7 @@ type Example = (Subjects, String);
 fn counted_now(world: &World) -> [(&'static str, u64, Option<Example>); 5] {
     let limits = world.scenario.limits;
     let on = |no: HostNo| (Subjects::of_hosts([no]), format!("host {no}"));
-    let renewed = world.hosts.iter().filter_map(|host| Some((host.node.as_ref()?.gossip().renewals(), host.no)));
+    let renewed = world.hosts.iter().filter_map(|host| Some((host.node.get()?.gossip().renewals(), host.no)));
     // This reads every record of every agent, so it runs only if the scenario sets the limit.
     let remains = limits.remains.and_then(|_| remains(world));
     let left_out: Vec<HostNo> = world.hosts.iter().filter(|host| !host.skip.is_empty()).map(|host| host.no).collect();

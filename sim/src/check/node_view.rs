@@ -61,7 +61,7 @@ pub(crate) fn describe_replica(node: &Node, replica: &ReplicaKey) -> String {
 /// Why a node stopped a process. The node has not heard of the exit yet, so its claim still shows the last health
 /// status.
 pub(crate) fn why_stopped(host: &Host, alloc: AllocId) -> &'static str {
-    let claim = host.node.as_ref().and_then(|node| node.view().allocation(host.id, alloc));
+    let claim = host.node.get().and_then(|node| node.view().allocation(host.id, alloc));
     let is_unhealthy = claim.is_some_and(|claim| claim.phase == Phase::Unhealthy);
     if is_unhealthy { "stopped by its node as unhealthy" } else { "stopped by its node" }
 }
@@ -320,7 +320,7 @@ mod tests {
         // Tombstones are collected by the hour, and no hour ends in this run.
         let ends = [20, 30, 180].map(|second| {
             world.advance(second * SECOND - world.now);
-            let node = world.hosts.first().and_then(|host| host.node.as_ref())?;
+            let node = world.hosts.first().and_then(|host| host.node.get())?;
             let state = node.gossip().state().snapshot();
             let deleted = state.records().filter(|record| record.payload().is_none()).count() as u64;
             Some(remains(node, |_| true) - deleted)

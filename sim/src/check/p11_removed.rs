@@ -20,7 +20,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             );
         }
         let counts_it = |host: &&Host| {
-            let state = host.node.as_ref().and_then(|node| node_view::member(node, removed.id));
+            let state = host.node.get().and_then(|node| node_view::member(node, removed.id));
             state.is_some_and(|state| state != MemberState::Left)
         };
         if let Some(host) = world.checked_hosts().find(counts_it) {

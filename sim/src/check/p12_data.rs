@@ -66,7 +66,7 @@ pub(crate) fn check_installation(world: &mut World, no: HostNo, seals: &[(Volume
         let Origin::Move(source, at) = seal.origin else { continue };
         let is_intact = world.data.losses.get(&source).is_none_or(|lost| *lost < at);
         // An operator may have made the source the home again since.
-        let view = world.hosts[source as usize].node.as_deref().map(Node::view);
+        let view = world.hosts[source as usize].node.get().map(Node::view);
         let is_back = view.is_some_and(|view| view.volumes().get(name).is_some_and(|home| home.since != seal.since));
         let left = world.store(source).places.get(name).filter(|_| is_intact && !is_back);
         if left.is_some_and(|files| !world.data.includes(seal.files.version, files.version)) {
@@ -165,7 +165,7 @@ pub(crate) fn check_set_aside(world: &mut World, no: HostNo, names: &[VolumeName
 pub(crate) fn check_not_stale(world: &mut World, no: HostNo, names: Vec<VolumeName>) {
     for name in names {
         let host = &world.hosts[no as usize];
-        let Some(view) = host.node.as_deref().map(Node::view) else { return };
+        let Some(view) = host.node.get().map(Node::view) else { return };
         let Some((id, group)) =
             view.group_of(&name).filter(|(_, it)| it.home == host.id && it.state != CopyState::Copying)
         else {
@@ -183,7 +183,7 @@ pub(crate) fn check_not_stale(world: &mut World, no: HostNo, names: Vec<VolumeNa
 
 /// Records that a host knows of data whose home is elsewhere. Runs at each commit.
 pub(crate) fn record_homes(world: &mut World, no: HostNo) {
-    let node = world.hosts[no as usize].node.as_deref().filter(|_| !world.data.mounts.is_empty());
+    let node = world.hosts[no as usize].node.get().filter(|_| !world.data.mounts.is_empty());
     if node.map(Node::view).is_some_and(|view| view.volumes().values().any(|home| home.node != view.me())) {
         world.data.homes_elsewhere.insert(no, world.now);
     }
@@ -215,15 +215,15 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
         || p13_failover::may_stop_for_lease(world, no, process)
         || host.is_removed
         || world.operator.ordered.contains(&no);
-    if !is_exempt && world.hosts.iter().filter_map(|it| it.node.as_deref()).all(is_undisturbed) {
-        let view = host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
+    if !is_exempt && world.hosts.iter().filter_map(|it| it.node.get()).all(is_undisturbed) {
+        let view = host.node.get().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
         report(world, no, "stop", &format!("stops {replica}, although its data stays there; it sees: {view}"));
     }
 }
 
 /// Records the copies that a home lacks and cannot ask for. It may start without them. Runs once a second.
 pub(crate) fn record_unheard(world: &mut World, no: HostNo) {
-    let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
+    let Some(view) = world.hosts[no as usize].node.get().map(Node::view) else { return };
     let mut unheard = Vec::new();
     for (id, group) in view.groups_on(view.me()) {
         let standby = group.standby.filter(|node| world.reach(no, *node).is_none());
@@ -287,7 +287,7 @@ fn find_hidden_fork(world: &World, node: &Node, name: &VolumeName) -> Option<Hos
 /// Checks that each volume has one home and a current standby, and that no order, unsaved old data or hidden fork is
 /// left.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
-    let node = world.checked_hosts().find_map(|host| host.node.as_deref());
+    let node = world.checked_hosts().find_map(|host| host.node.get());
     let Some(node) = node.filter(|_| !world.data.mounts.is_empty()) else { return Ok(()) };
     let broken = |detail| Err(Broken { invariant: PROMISE, about: Subjects::default(), detail });
     let state = node.gossip().state();

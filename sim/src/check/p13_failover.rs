@@ -80,7 +80,7 @@ pub(crate) fn check_takeover(world: &mut World, no: HostNo, home: HostNo) {
 
 /// Checks that a home arms no standby that has booted and still has an old cut. Runs once a second.
 pub(crate) fn check_arming(world: &mut World, no: HostNo) {
-    let Some(view) = world.hosts[no as usize].node.as_deref().map(Node::view) else { return };
+    let Some(view) = world.hosts[no as usize].node.get().map(Node::view) else { return };
     let own = view.successions().of_node(view.me()).filter(|(_, record)| record.home == view.me());
     let armed: Vec<_> = own.filter_map(|(id, record)| Some((*id, *world.by_id.get(&record.standby()?)?))).collect();
     let before = world.data.failover.armed.insert(no, armed.iter().map(|(id, _)| *id).collect()).unwrap_or_default();
@@ -161,7 +161,7 @@ pub(crate) fn record_faults(world: &mut World, no: HostNo) {
     let is_linked = |a: HostNo, b: HostNo| !world.net.is_partitioned(a, b) && !world.net.is_partitioned(b, a);
     let others = || (0..world.host_count()).filter(|other| *other != no);
     let is_left_out = others().any(|a| !is_linked(no, a) && others().any(|b| a != b && is_linked(a, b)));
-    let voters = host.node.as_deref().map(Node::voters).map_or(&[][..], |list| &list.voters);
+    let voters = host.node.get().map(Node::voters).map_or(&[][..], |list| &list.voters);
     let grants = |voter: &HostNo| {
         let is_warm =
             world.data.failover.steady.get(voter).is_none_or(|(_, since)| *since == 0 || since + VOTER_WARM_UP < now);
@@ -187,7 +187,7 @@ pub(crate) fn record_faults(world: &mut World, no: HostNo) {
 
 /// Checks that no takeover is left undone, and that each group which can fail over is armed.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
-    let node = world.checked_hosts().find_map(|host| host.node.as_deref());
+    let node = world.checked_hosts().find_map(|host| host.node.get());
     let Some(node) = node.filter(|_| world.data.failover.is_asked) else { return Ok(()) };
     let broken = |detail| Err(Broken { invariant: PROMISE, about: Subjects::default(), detail });
     let view = node.view();

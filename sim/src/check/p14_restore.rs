@@ -43,7 +43,7 @@ pub(crate) fn check_backups(world: &mut World) {
 
 /// Checks that each point which a problem names exists and stays, and that a target has a complete backup.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_deref()) else { return Ok(()) };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.get()) else { return Ok(()) };
     let broken = |detail| Err(Broken { invariant: PROMISE, about: Subjects::default(), detail });
     for old in node.gossip().state().of_kind(Kind::OLD_DATA).filter_map(|(_, record)| record.read_as::<OldData>()) {
         if let Some((no, id)) = world.by_id.get(&old.node).zip(old.point.as_ref())

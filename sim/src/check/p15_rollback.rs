@@ -29,7 +29,7 @@ pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName, vers
 
 /// Checks that each save and each rollback has come to its end without an operator.
 pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_deref()) else { return Ok(()) };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.get()) else { return Ok(()) };
     let mut points = node.view().updates().flat_map(|(.., update)| update.points.iter().flatten());
     if let Some(open) = points.find(|(_, state)| matches!(state, PointState::Saving(id) if node.view().is_up(*id))) {
         return Err(Broken { invariant: PROMISE, about: Subjects::default(), detail: format!("not saved: {open:?}") });

@@ -98,7 +98,7 @@ fn find_only_entry(world: &World) -> Option<HostNo> {
 }
 
 fn is_public(world: &World, service: &ServiceKey) -> bool {
-    let node = world.checked_hosts().find_map(|host| host.node.as_deref());
+    let node = world.checked_hosts().find_map(|host| host.node.get());
     node.is_some_and(|node| node.view().is_public_service(service))
 }
 
@@ -163,7 +163,7 @@ fn explain_failed_visit(world: &World, internet: &Internet, service: &ServiceKey
 
     let mut named = BTreeSet::new();
     for asked in &reachable {
-        let answer = node_view::healthy_entries(world.hosts[*asked as usize].node.as_deref()?);
+        let answer = node_view::healthy_entries(world.hosts[*asked as usize].node.get()?);
         if answer.is_empty() {
             return Some(format!("host {asked} names no entry"));
         }
@@ -183,7 +183,7 @@ fn explain_failed_visit(world: &World, internet: &Internet, service: &ServiceKey
 
 /// True if an entry knows of a ready replica that it reaches, and that really runs.
 fn leads_to_replica(world: &World, entry: HostNo, service: &ServiceKey) -> bool {
-    let Some(node) = world.hosts[entry as usize].node.as_deref() else { return false };
+    let Some(node) = world.hosts[entry as usize].node.get() else { return false };
     node_view::ready_nodes(node, service).iter().filter_map(|id| world.by_id.get(id)).any(|no| {
         (*no == entry || !world.net.is_partitioned(entry, *no))
             && is_served_on(world, &world.hosts[*no as usize], service)

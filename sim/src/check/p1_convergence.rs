@@ -12,8 +12,7 @@ use crate::world::net::HostNo;
 
 /// Checks that all running agents (of the core, if there is one) have the same state hash.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let mut hashes =
-        world.checked_hosts().filter_map(|h| h.node.as_ref().map(|node| (h.no, node_view::state_hash(node))));
+    let mut hashes = world.checked_hosts().filter_map(|h| h.node.get().map(|node| (h.no, node_view::state_hash(node))));
     let Some((first, expected)) = hashes.next() else { return Ok(()) };
     hashes.find(|(_, hash)| *hash != expected).map_or(Ok(()), |(other, hash)| {
         let why =
@@ -58,7 +57,7 @@ fn admitted(world: &World) -> impl Iterator<Item = Admitted> {
 }
 
 fn has_correct_members(world: &World, observer: &Host, mut hosts: impl Iterator<Item = Admitted>) -> bool {
-    let Some(node) = observer.node.as_ref() else { return true };
+    let Some(node) = observer.node.get() else { return true };
     let mut members = node_view::members(node).peekable();
     // Both lists are in order of ids.
     hosts.all(|host| {

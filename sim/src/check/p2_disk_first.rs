@@ -14,7 +14,7 @@ use crate::world::net::HostNo;
 /// Checks that the node's own records in a persist request are not in its state yet.
 pub(crate) fn check_persist(world: &mut World, no: HostNo, ops: &[PersistOp]) {
     let Host { id, node, asked, .. } = &mut world.hosts[no as usize];
-    let Some(node) = node.as_ref() else { return };
+    let Some(node) = node.get() else { return };
     let state = node.gossip().state();
     let boot = node.gossip().generation();
     let mut is_early = |op: &PersistOp| {

@@ -26,7 +26,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     let counts = |no: &HostNo| world.faults.is_judged(*no) && !world.hosts[*no as usize].is_removed;
     let kept = |write: &&AckedWrite| write.holders.iter().any(counts);
     for host in world.checked_hosts() {
-        let Some(node) = host.node.as_ref() else { continue };
+        let Some(node) = host.node.get() else { continue };
         for write in world.operator.acked_writes.iter().filter(kept) {
             let place = format!("acknowledged by host {} with stamp {}", write.by, write.hlc);
             for register in &write.registers {

@@ -27,7 +27,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 
 /// Describes how a node's state differs from the last write, if it does.
 fn difference(world: &World, host: &Host, last: &Action) -> Option<String> {
-    let node = host.node.as_ref()?;
+    let node = host.node.get()?;
     match last {
         Action::Remove { .. } => node_view::any_service(node).map(|key| format!("{key} in force, which was removed")),
         Action::Scale { service, replicas, .. } => {

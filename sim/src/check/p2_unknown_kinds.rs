@@ -20,25 +20,22 @@ pub(crate) fn register() -> RecordId {
     rehearsal::of_stack(&stack())
 }
 
-/// Checks that a node could read the frame that it just received. `before` is its earlier count of unreadable frames.
-pub(crate) fn check_frame(world: &mut World, from: HostNo, to: HostNo, before: u64) {
-    if unreadable_frames(world, to) > before {
-        let version = world.hosts[to as usize].wire.0;
+/// Checks that a node could read the frame that it just received.
+pub(crate) fn check_frame(world: &mut World, from: HostNo, to: HostNo) {
+    let host = &mut world.hosts[to as usize];
+    let unreadable = host.node.get().map_or(0, |node| node.gossip().unreadable_frames());
+    if unreadable > std::mem::replace(&mut host.unreadable_frames, unreadable) {
+        let version = host.wire.0;
         let detail =
             format!("host {from} sends host {to}, which speaks version {version}, a frame that it cannot read");
         world.violation("p2-unknown-kinds", Subjects::of_hosts([from, to]), detail);
     }
 }
 
-/// The number of frames that a host's agent could not read.
-pub(crate) fn unreadable_frames(world: &World, no: HostNo) -> u64 {
-    world.hosts[no as usize].node.as_ref().map_or(0, |node| node.gossip().unreadable_frames())
-}
-
 /// True if a host's agent understands a register only in part, so that an edit would lose fields.
 pub(crate) fn would_drop(world: &World, no: HostNo, register: &RecordId) -> bool {
     let Some(host) = world.hosts.get(no as usize) else { return false };
-    let siblings = host.node.as_ref().map_or(&[][..], |node| node_view::siblings(node, register));
+    let siblings = host.node.get().map_or(&[][..], |node| node_view::siblings(node, register));
     siblings.iter().any(|record| host.wire.coverage(record) == Coverage::Part)
 }
 
@@ -53,7 +50,7 @@ pub(super) fn check(world: &mut World) -> Result<(), Broken> {
     let kept: Vec<_> = acked_writes.filter(|write| write.holders.iter().any(is_kept)).collect();
     for host in hosts.iter_mut().filter(|host| faults.is_judged(host.no)) {
         let Host { no, node, disk, wire, .. } = host;
-        let Some(node) = node.as_ref() else { continue };
+        let Some(node) = node.get() else { continue };
         // Usually no such write exists, and then the disk image need not be compacted.
         let on_disk = if kept.is_empty() { Vec::new() } else { disk.image.siblings(&place) };
         if let Some(write) = kept.iter().find(|write| !write.is_among(&on_disk)) {

@@ -19,7 +19,7 @@ use crate::world::workload::Behaviour;
 
 /// The versions of these services on a host that are older than the version being deployed.
 pub(crate) fn held(world: &World, host: HostNo, services: &[ServiceKey]) -> Vec<(ServiceKey, u64)> {
-    let Some(node) = world.hosts.get(host as usize).and_then(|host| host.node.as_ref()) else { return Vec::new() };
+    let Some(node) = world.hosts.get(host as usize).and_then(|host| host.node.get()) else { return Vec::new() };
     let versions = services.iter().filter_map(|key| Some((key.clone(), version(node, key)?)));
     versions.filter(|(_, version)| *version < world.operator.versions).collect()
 }
@@ -47,7 +47,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     for write in world.operator.acked_writes.iter().filter(is_kept) {
         for (key, replaced) in &write.replaces {
             let holds_it = |node: &Node| version(node, key) == Some(*replaced);
-            if let Some(host) = world.checked_hosts().find(|host| host.node.as_deref().is_some_and(holds_it)) {
+            if let Some(host) = world.checked_hosts().find(|host| host.node.get().is_some_and(holds_it)) {
                 let no = host.no;
                 let by = write.by;
                 let detail = format!("host {no} has version {replaced} of {key}, which a deploy at host {by} replaced");

@@ -101,7 +101,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         // If starts fail at random, each of the few remaining hosts may have had a failure.
         let refuses = |host: &Host| {
             let now = host.clock.local(world.now);
-            host.node.as_ref().is_none_or(|node| node_view::refuses(node, host.id, &replica, now))
+            host.node.get().is_none_or(|node| node_view::refuses(node, host.id, &replica, now))
         };
         let is_excused = running.contains(&due)
             || is_done_or_running(world, &key, due, cron.job.completions)

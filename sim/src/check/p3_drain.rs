@@ -17,7 +17,7 @@ use crate::world::workload::Behaviour;
 /// Checks that drained hosts are empty, and that half-dead hosts have only replicas that are bound to them, as far as
 /// there is room elsewhere.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.get()) else { return Ok(()) };
     if !node_view::has_drained(node) && !world.hosts.iter().any(Host::is_half_dead) {
         return Ok(());
     }
@@ -60,7 +60,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         };
         if let Some(other) = world.checked_hosts().find(has_room) {
             let events = world.truth.last_events(replica);
-            let view = other.node.as_ref().map(|node| node_view::describe_replica(node, replica)).unwrap_or_default();
+            let view = other.node.get().map(|node| node_view::describe_replica(node, replica)).unwrap_or_default();
             let detail = format!(
                 "{replica} runs on drained or half-dead host {}, though host {} has room and sees: {view}; {events}",
                 run.host, other.no
@@ -82,7 +82,7 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: R
         world.truth.self_exited.remove(replica);
     }
     let host = &world.hosts[no as usize];
-    let Some(node) = host.node.as_ref().filter(|node| ended.ready && node_view::is_drained(node, host.id)) else {
+    let Some(node) = host.node.get().filter(|node| ended.ready && node_view::is_drained(node, host.id)) else {
         return;
     };
     let wall = host.clock.wall(world.now);

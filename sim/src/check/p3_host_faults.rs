@@ -26,7 +26,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     let slow = world.hosts.iter().filter(|host| host.disk.slower >= 10 * SECOND);
     let may_hang: BTreeSet<String> = slow.map(|host| format!("disk-hung:{}", host.id)).collect_set();
     for host in world.checked_hosts() {
-        let Some(node) = host.node.as_deref() else { continue };
+        let Some(node) = host.node.get() else { continue };
         let problems = query::host_problems(node);
         let name = |key: &str, reason| format!("{reason}:{}", key.rsplit(':').next().unwrap_or_default());
         let listed: BTreeSet<String> = problems

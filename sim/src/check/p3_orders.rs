@@ -9,7 +9,7 @@ use crate::world::host::Host;
 
 /// Checks that no replica runs where labels or taints forbid it.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.get()) else { return Ok(()) };
     let is_marked = |host: &&Host| world.is_managed(host.no) && node_view::is_marked(node, host.id);
     for host in world.checked_hosts().filter(is_marked) {
         let on_it = world.truth.runs.iter().filter(|(_, runs)| runs.iter().any(|run| run.host == host.no));

@@ -78,8 +78,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 let events = world.truth.last_events(&replica);
                 let version = behaviour.version;
                 let no = host.no;
-                let view =
-                    host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
+                let view = host.node.get().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
                 let detail = format!(
                     "{replica} does not run at version {version} though host {no} has room and sees: {view}; {events}"
                 );
@@ -109,9 +108,9 @@ fn check_global(world: &World, service: &ServiceKey, specification: &Service) ->
         let takes_it = || expected::takes(world, host, expected::suitable(world, &replica, specification).as_ref());
         // If starts fail at random, a failed one is retried later.
         let refuses = |node| node_view::refuses(node, host.id, &replica, host.clock.local(world.now));
-        let rests = || behaviour.fail_one_in > 0 && host.node.as_deref().is_some_and(refuses);
+        let rests = || behaviour.fail_one_in > 0 && host.node.get().is_some_and(refuses);
         if !is_there && expected::room(world, host).holds(&behaviour.reserve) && takes_it() && !rests() {
-            let view = host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
+            let view = host.node.get().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
             let events = world.truth.last_events(&replica);
             let what = if is_job { "is neither done nor under way" } else { "does not run" };
             let detail = format!("{replica} {what} on host {}, which sees: {view}; {events}", host.no);
@@ -244,7 +243,7 @@ mod tests {
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(399 * SECOND);
         let is_full = |host: &Host| {
-            let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
+            let reserved = host.node.get().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
             reserved.cpu_milli == host.capacity.cpu_milli && expected::room(&world, host).cpu_milli > 0
         };
         assert!(world.hosts.iter().all(is_full));

@@ -47,7 +47,7 @@ pub(super) fn check_learnt(world: &World) -> Result<(), Broken> {
         return Ok(());
     }
     for host in world.checked_hosts() {
-        let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
+        let reserved = host.node.get().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
         if !host.capacity.holds(&reserved) {
             let detail = format!("host {} has {:?}, and its claims reserve {reserved:?}", host.no, host.capacity);
             return Err(Broken { invariant: "p4-overcommit", about: Subjects::of_hosts([host.no]), detail });
@@ -95,7 +95,7 @@ fn find_double_use(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<St
 /// stopping do not count. A host whose disk was replaced is exempt, because it may have forgotten a release.
 fn find_excess_replicas(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
     let host = &world.hosts[no as usize];
-    let node = host.node.as_deref().filter(|_| host.disk_replaced == 0)?;
+    let node = host.node.get().filter(|_| host.disk_replaced == 0)?;
     let mine = running(world, no).find(|process| process.replica == *replica)?;
     let most = specification(world, mine)?.placing.max_per_node?;
     let all = running(world, no).map(|process| &process.replica).filter(|other| other.service == replica.service);
@@ -150,7 +150,7 @@ end: 60s
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.run();
         let host = &world.hosts[0];
-        let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
+        let reserved = host.node.get().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
         assert_eq!(reserved.cpu_milli, 1_000, "each reserves its usage plus a quarter");
         assert_eq!((world.checks.violations.as_slice(), check_learnt(&world).is_ok()), (&[][..], true));
         world.hosts[0].capacity.cpu_milli = 999;

@@ -14,7 +14,7 @@ use crate::world::workload::Behaviour;
 
 /// Checks both rules after an agent has stopped a process of this version.
 pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, version: u64) {
-    let Some(node) = world.hosts[no as usize].node.as_ref() else { return };
+    let Some(node) = world.hosts[no as usize].node.get() else { return };
     let Some((_, service)) = node_view::service(node, &replica.service) else { return };
     let ready = |runs: &[crate::check::truth::Run]| runs.iter().any(|run| run.ready);
     let mut of_service = world.truth.runs.iter().filter(|(other, _)| other.service == replica.service);
@@ -30,7 +30,7 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, version:
         world.truth.note(world.now, replica, "its service has no ready replica");
     }
     let wants = node_view::wants(node, replica) && Behaviour::of(&service.spec.workload).version == version;
-    let owns = |host: &Host| host.node.as_ref().is_some_and(|node| node_view::owns(node, replica, host.id));
+    let owns = |host: &Host| host.node.get().is_some_and(|node| node_view::owns(node, replica, host.id));
     // A slot of a restarted job may be waiting for its turn.
     if wants && service.mode.job().is_none() && !world.hosts.iter().any(owns) {
         world.truth.figures.abandoned += 1;

@@ -58,7 +58,7 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
 
 /// Checks that jobs have failed permanently if and only if they should have.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.get()) else { return Ok(()) };
     for (key, service) in expected::wanted(world) {
         let (Mode::Job(job) | Mode::GlobalJob(job)) = service.mode else { continue };
         let behaviour = Behaviour::of(&service.spec.workload);
@@ -94,7 +94,7 @@ pub(super) fn is_done(world: &World, replica: &ReplicaKey, service: &Service) ->
         && (world.truth.finish(replica, version).is_some()
             || world
                 .checked_hosts()
-                .filter_map(|host| host.node.as_deref())
+                .filter_map(|host| host.node.get())
                 .any(|node| node_view::is_finished(node, replica) || has_failed(node)))
 }
 
@@ -108,7 +108,7 @@ pub(super) fn is_in_progress(world: &World, key: &ServiceKey, service: &Service)
 
 /// True if all checked nodes know that a job slot has finished.
 pub(super) fn is_over(world: &World, replica: &ReplicaKey) -> bool {
-    let mut nodes = world.checked_hosts().filter_map(|host| host.node.as_ref()).peekable();
+    let mut nodes = world.checked_hosts().filter_map(|host| host.node.get()).peekable();
     nodes.peek().is_some() && nodes.all(|node| node_view::is_finished(node, replica))
 }
 

@@ -23,7 +23,7 @@ use crate::world::workload::Behaviour;
 const BLOCKED: [&str; 3] = ["paused", "failed", "canary"];
 
 fn judged_node(world: &World) -> Option<&Node> {
-    world.checked_hosts().find_map(|host| host.node.as_deref())
+    world.checked_hosts().find_map(|host| host.node.get())
 }
 
 fn row(world: &World, service: &ServiceKey) -> Option<RolloutRow> {

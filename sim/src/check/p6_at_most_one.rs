@@ -38,7 +38,7 @@ pub(crate) fn check_end(world: &mut World, replica: &ReplicaKey) {
 
 /// Records which leases a formerly suspended agent knows it has lost. Called after each of its inputs.
 pub(crate) fn record_lost_leases(host: &mut Host, now: Nanos) {
-    let (Some(node), now) = (host.node.as_ref(), host.clock.local(now)) else { return };
+    let (Some(node), now) = (host.node.get(), host.clock.local(now)) else { return };
     for process in host.processes.all.values_mut().filter(|process| process.lost_at.is_none()) {
         process.lost_at = node_view::has_lost(node, &process.replica).then_some(now);
     }
@@ -95,12 +95,7 @@ mod tests {
         let mut world = World::new(Arc::new(parse("grows", GROWS)?), Seed(3));
         world.advance(140 * crate::world::queue::SECOND);
         let lists = |world: &World| -> Vec<VoterList> {
-            world
-                .hosts
-                .iter()
-                .filter_map(|host| host.node.as_ref())
-                .map(|node| node_view::voters(node).clone())
-                .collect()
+            world.hosts.iter().filter_map(|host| host.node.get()).map(|node| node_view::voters(node).clone()).collect()
         };
         let before = lists(&world);
         assert!(before.iter().all(|list| *list == before[0] && list.voters.len() == 7), "{before:?}");

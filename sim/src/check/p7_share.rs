@@ -88,7 +88,7 @@ pub(crate) fn note_start(world: &mut World, replica: &ReplicaKey, run: &Run) -> 
 
 /// Counts a gap if an agent stopped a ready, wanted replica that is not ready elsewhere.
 pub(crate) fn note_end(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: Run) {
-    let Some(node) = world.hosts[no as usize].node.as_ref().filter(|_| ended.ready && !ended.is_exclusive) else {
+    let Some(node) = world.hosts[no as usize].node.get().filter(|_| ended.ready && !ended.is_exclusive) else {
         return;
     };
     let Some((_, service)) = node_view::service(node, &replica.service) else { return };

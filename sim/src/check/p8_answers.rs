@@ -26,7 +26,7 @@ pub(crate) fn zone(hosts: usize) -> Option<Box<Zone>> {
 /// Checks all service answers of a host, if its zone has changed since the last successful check.
 pub(crate) fn check(world: &mut World, no: HostNo) {
     let host = &world.hosts[no as usize];
-    let is_judged = host.is_zone_new && host.node.is_some() && world.faults.is_judged(no);
+    let is_judged = host.is_zone_new && host.is_up() && world.faults.is_judged(no);
     let Some(zone) = host.zone.as_ref().filter(|_| is_judged) else { return };
     let differs = world.answers.services(no).find_map(|service| {
         let reported = reported(world, no, service).filter(|_| is_reachable(world, service))?;

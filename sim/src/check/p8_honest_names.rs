@@ -33,7 +33,7 @@ pub(crate) fn check(world: &mut World, no: HostNo, service: &ServiceKey) {
 
 /// Checks all answers of a node for these services.
 fn check_some(world: &mut World, no: HostNo, services: &[ServiceKey]) {
-    let node = world.hosts[no as usize].node.as_deref().filter(|_| world.faults.is_judged(no));
+    let node = world.hosts[no as usize].node.get().filter(|_| world.faults.is_judged(no));
     let Some(gone) = node.map(node_view::gone) else { return };
     for service in services {
         let fallback = fallback(world, no, service, &gone);
@@ -43,7 +43,7 @@ fn check_some(world: &mut World, no: HostNo, services: &[ServiceKey]) {
 
 /// Finds the answers that need a full check, by merging the sorted answers with the sorted ready instances.
 fn fallback(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<NodeId>) -> Vec<Place> {
-    let Some(node) = world.hosts[no as usize].node.as_ref() else { return Vec::new() };
+    let Some(node) = world.hosts[no as usize].node.get() else { return Vec::new() };
     let mut held = world.answers.by(no, service, ..).peekable();
     let mut fallback = Vec::new();
     // `for_each` lets the node iterate over its claims internally, which is faster than calling `next`.
@@ -81,7 +81,7 @@ pub(super) fn check_complete(world: &World) -> Result<(), Broken> {
         runs.iter().filter(counts).map(move |run| (replica, world.hosts[run.host as usize].id))
     });
     let expected = answers::digest(ready);
-    let differs = |host: &&Host| host.node.is_some() && world.answers.digest(host.no) != expected;
+    let differs = |host: &&Host| host.is_up() && world.answers.digest(host.no) != expected;
     let Some(host) = world.checked_hosts().find(differs) else { return Ok(()) };
     let (about, detail) = difference(world, host);
     Err(Broken { invariant: "p8-honest-names", about, detail })
@@ -90,7 +90,7 @@ pub(super) fn check_complete(world: &World) -> Result<(), Broken> {
 /// True if every node should answer with this process.
 fn is_due(world: &World, replica: &ReplicaKey, run: &Run) -> bool {
     let host = &world.hosts[run.host as usize];
-    let Some(node) = host.node.as_ref().filter(|_| world.faults.is_judged(run.host)) else { return false };
+    let Some(node) = host.node.get().filter(|_| world.faults.is_judged(run.host)) else { return false };
 
     // A settled cluster still replaces cron runs. Such a run passes its probe while it stops, but must be out of DNS.
     let is_stopping = host.processes.all.get(&run.alloc).is_some_and(Process::is_stopping);
@@ -149,7 +149,7 @@ fn named(world: &World, node: NodeId) -> String {
 /// Checks the given answers of a host.
 fn check_answers(world: &mut World, no: HostNo, service: &ServiceKey, places: &[Place]) {
     let host = &world.hosts[no as usize];
-    let Some(node) = host.node.as_ref().filter(|_| !places.is_empty()) else { return };
+    let Some(node) = host.node.get().filter(|_| !places.is_empty()) else { return };
     let is_alive = |on: NodeId| on == host.id || node_view::member(node, on) == Some(MemberState::Alive);
     let beside_alive = || world.answers.by(no, service, ..).any(|(_, on)| is_alive(*on));
     // Each node's entry is a cache miss. Looking them all up first lets the misses overlap.

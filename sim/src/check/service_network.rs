@@ -32,7 +32,7 @@ pub(super) const SMALL: usize = 24;
 const SAMPLE: usize = 4;
 
 pub(super) fn rules(host: &Host) -> Option<&Rules> {
-    host.network.rules(host.node.as_deref(), host.power).filter(|_| host.is_on)
+    host.network.rules(host.node.get(), host.power).filter(|_| host.is_on)
 }
 
 /// The running containers of a host that have an address.

@@ -55,7 +55,7 @@ pub(crate) struct Checks {
     pub(super) last_disagreeing: HostNo,
     pub(super) state_since: Option<Nanos>,
     /// Whether all invariants held at the last check before `settle_by`, or at any check since.
-    pub(super) is_settled: bool,
+    pub(crate) is_settled: bool,
     pub(super) last_settled: Option<Nanos>,
     pub(super) is_late: bool,
     /// The time of the last check. Hosts count the lifetime of their links up to it.

@@ -124,7 +124,7 @@ impl World {
     pub(crate) fn finish_departure(&mut self, no: HostNo) {
         let Some((boot, is_shutdown)) = self.data.failover.departing.get(&no).copied() else { return };
         let host = &self.hosts[no as usize];
-        let node = host.node.as_deref().filter(|_| host.boot == boot);
+        let node = host.node.get().filter(|_| host.boot == boot);
         if node.is_some_and(|node| !node.is_ready_to_stop()) {
             return;
         }

@@ -56,7 +56,7 @@ impl World {
             HostFault::DriftClock(ppm) => {
                 host.clock.drift(now, ppm);
                 // The clock change moves the agent's next deadline to another world time.
-                let due = host.node.as_ref().and_then(|node| node.next_deadline());
+                let due = host.node.get().and_then(|node| node.next_deadline());
                 if let Some(due) = due {
                     let at: Nanos = host.clock.world(due).max(now + MS / 1_000);
                     host.armed = Some(at);

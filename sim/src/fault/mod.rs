@@ -262,7 +262,7 @@ impl World {
         let mut effect_counts = self.faults.effect_counts.clone();
         effect_counts.extend(self.net.effect_counts.iter().map(|(word, count)| (*word, *count)));
         let rehearsed =
-            self.hosts.iter().filter_map(|host| host.node.as_ref()).map(|n| n.gossip().rehearsal_frames()).sum();
+            self.hosts.iter().filter_map(|host| host.node.get()).map(|n| n.gossip().rehearsal_frames()).sum();
         let of_net = [
             ("next-frames", rehearsed),
             ("loss", net.lost),

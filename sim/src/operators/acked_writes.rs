@@ -21,7 +21,7 @@ const MAX_REPLY_DELAY: Nanos = 10 * SECOND;
 impl World {
     /// Records a write that a node has acknowledged.
     pub(crate) fn record_ack(&mut self, by: HostNo, hlc: u64, about: WriteScope, durable_on: &[NodeId]) {
-        let Some(node) = self.hosts[by as usize].node.as_ref() else { return };
+        let Some(node) = self.hosts[by as usize].node.get() else { return };
         let is_of_next = node.gossip().declared_by(self.hosts[by as usize].id) >= WireVersion::NEXT;
         let mut write = AckedWrite::new(by, node_view::author(node), hlc, about);
         let is_staged =

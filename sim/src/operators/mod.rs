@@ -112,7 +112,7 @@ impl World {
         // The replica count does not change.
         self.truth.record_write(|written| (*written == service).then_some(Mode::Replicated(u32::MAX)));
         for host in at {
-            let node = self.hosts.get(*host as usize).and_then(|host| host.node.as_ref());
+            let node = self.hosts.get(*host as usize).and_then(|host| host.node.get());
             // An undo is skipped if the node's history does not list its version.
             let Some(order) = node.and_then(|node| rollout_order(node, &service, word)) else { continue };
             let request = Request::Rollout { service: service.clone(), order, ack: Ack::Default, timeout: TIMEOUT };
@@ -158,7 +158,7 @@ impl World {
             }
             Order::Untaint => {
                 let mut keys =
-                    self.hosts[at as usize].node.as_ref().map_or_else(BTreeSet::new, |asked| taints(asked, node));
+                    self.hosts[at as usize].node.get().map_or_else(BTreeSet::new, |asked| taints(asked, node));
                 // If the host knows of no taint yet, remove the taint that simulated operators use.
                 keys.extend(keys.is_empty().then(|| TAINT.to_owned()));
                 OrderEdit::Taint { set: Vec::new(), remove: keys.into_iter().map(|key| (key, None)).collect() }

@@ -38,7 +38,7 @@ impl World {
         let Self { hosts, net, now, .. } = self;
         let is_open = |host: &&Host| host.answers(*now) && !host.is_removed && net.is_connected(host.no);
         let open = hosts.iter().filter(is_open).take(tries as usize + 1);
-        let asked = open.last().and_then(|host| Some((host.no, host.node.as_ref()?)));
+        let asked = open.last().and_then(|host| Some((host.no, host.node.get()?)));
         let known = asked.and_then(|(no, node)| Some((no, node_view::service(node, &key)?.1.mode.count()?)));
         match known {
             // Once the service has replicas, other steps may change their number.

@@ -77,6 +77,11 @@ impl Matrix {
         self.one_way.get(from * self.size + to).copied().filter(|time| *time > 0)
     }
 
+    /// The shortest latency of any pair.
+    pub(crate) fn min_latency(&self) -> Option<Nanos> {
+        self.one_way.iter().copied().filter(|time| *time > 0).min()
+    }
+
     /// Parses a file. `hosts` holds the names of the scenario's hosts.
     pub(super) fn read(file: &str, text: &str, unit: Unit, hosts: &[Option<String>]) -> Result<Self, String> {
         let rows: Vec<(usize, &str)> =

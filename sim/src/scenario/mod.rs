@@ -15,6 +15,7 @@ mod limits;
 mod lists;
 mod load;
 mod matrix;
+mod memory;
 mod model;
 mod node;
 mod notation;

@@ -35,7 +35,10 @@ impl World {
             host.armed = Some(until);
             self.queue.push(until, event);
         } else {
-            host.backlog.push_back(event);
+            if let Event::DialEnds { to, .. } = event {
+                self.hosts[to as usize].deferred_dials += 1;
+            }
+            self.hosts[no as usize].backlog.push_back(event);
             self.schedule_turn(no);
         }
         None
@@ -67,6 +70,10 @@ impl World {
         host.turn = None;
         let is_free = host.paused_until.max(host.busy_until) <= self.now;
         let next = if is_free { host.backlog.pop_front() } else { None };
+        if let Some(Event::DialEnds { to, .. }) = next {
+            let peer = &mut self.hosts[to as usize];
+            peer.deferred_dials = peer.deferred_dials.saturating_sub(1);
+        }
         // The next turn is queued for the current time. It is later postponed by the time that this event takes.
         self.schedule_turn(no);
         next

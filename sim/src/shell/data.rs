@@ -67,7 +67,7 @@ impl World {
 
     /// The core of a host, once it has come up.
     pub(crate) fn ready_node(&self, no: HostNo) -> Option<&Node> {
-        self.hosts[no as usize].node.as_deref().filter(|node| node.has_come_up())
+        self.hosts[no as usize].node.get().filter(|node| node.has_come_up())
     }
 
     /// Lets a process write to each of its volumes.

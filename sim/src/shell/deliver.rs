@@ -315,9 +315,8 @@ impl World {
         }
         self.hosts[to as usize].bytes_received += frame_size(&frame);
         self.consume_credit(number, end, frame.bytes().len() as u64);
-        let before = p2_unknown_kinds::unreadable_frames(self, to);
         self.feed(to, Input::Gossip(GossipInput::Frame { link: LinkId(number), frame }));
-        p2_unknown_kinds::check_frame(self, from, to, before);
+        p2_unknown_kinds::check_frame(self, from, to);
     }
 
     /// Delivers the frames that a cut held back, ahead of the host's backlog. Does nothing if another cut has started.
@@ -469,7 +468,7 @@ impl World {
         let (Some(_), Some(about)) = (event.member(), event.node) else { return };
         let Some(about) = self.by_id.get(&about).copied() else { return };
         let host = &self.hosts[no as usize];
-        let Some(node) = host.node.as_ref() else { return };
+        let Some(node) = host.node.get() else { return };
         if node_view::member(node, self.hosts[about as usize].id) != Some(MemberState::Down) {
             return;
         }

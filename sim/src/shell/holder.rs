@@ -36,7 +36,7 @@ impl World {
     }
 
     pub(super) fn report_set_aside(&mut self, no: HostNo, group: GroupId) {
-        let Some(node) = self.hosts[no as usize].node.as_deref() else { return };
+        let Some(node) = self.hosts[no as usize].node.get() else { return };
         for (point, _) in find_unlisted(node.view(), group, &self.store(no).list_points(group)) {
             let point = SetAsidePoint {
                 group,
@@ -111,7 +111,7 @@ impl World {
 
     fn step_holder(&mut self, no: HostNo, group: GroupId, holder: &mut Holder) -> Poll<Result<(), MoveFailure>> {
         let disk = self.store(no).read_inventory(group, holder.goal());
-        let view = self.hosts[no as usize].node.as_deref().and_then(Node::current_view);
+        let view = self.hosts[no as usize].node.get().and_then(Node::current_view);
         let operation = match holder.step(view, &disk, self.data.read_calendar(self.now)) {
             ControlFlow::Continue(operation) => operation,
             ControlFlow::Break(result) => return Poll::Ready(result),

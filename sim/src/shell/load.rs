@@ -116,7 +116,7 @@ impl World {
             record.longest_overload = record.overload;
             record.ready_in_overload = ready;
         }
-        let sizings = self.hosts.iter().filter_map(|host| host.node.as_ref()?.view().sizings().get(key));
+        let sizings = self.hosts.iter().filter_map(|host| host.node.get()?.view().sizings().get(key));
         for decision in sizings.flat_map(|sizing| &sizing.decisions).filter(|it| it.from != it.to) {
             record.resizes.entry((decision.at, decision.to)).or_insert(self.now);
         }

@@ -11,6 +11,7 @@ mod holder;
 mod initial_orders;
 pub(crate) mod join_queue;
 pub(crate) mod load;
+pub(crate) mod lookahead;
 mod start;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -36,6 +37,7 @@ use crate::fault::state::Faults;
 use crate::operators::state::Operator;
 use crate::scenario::{Scenario, Start};
 use crate::world::clock::Clock;
+use crate::world::core_slot::{Call, CoreSlot};
 use crate::world::data::DataWorld;
 use crate::world::disk::Image;
 use crate::world::event::Event;
@@ -88,6 +90,7 @@ impl World {
             recorder: None,
             run_log: None,
             outputs: Outputs::default(),
+            lookahead: None,
             hosts,
             scenario,
         };
@@ -173,6 +176,7 @@ impl World {
 
     /// Handles the next event. Returns false if none is due by `until`.
     pub(crate) fn handle_next(&mut self, until: Nanos) -> bool {
+        self.look_ahead(until);
         let Some((at, event)) = self.queue.pop(until) else { return false };
         self.record_until(at);
         self.now = at;
@@ -218,7 +222,10 @@ impl World {
             }
             Event::Adopt { host, boot } => self.adopt(host, boot),
             Event::AgentStarts { host, power } => self.start_agent(host, power),
-            Event::Step(index) => self.step(index),
+            Event::Step(index) => {
+                self.step(index);
+                self.update_window();
+            }
             Event::ScaleTemporary { line, tries } => self.scale_temporary(line, tries),
             Event::Inbox => self.feed_deferred(),
             Event::WriteAgain { host, again } => self.write_again(host, again),
@@ -268,13 +275,13 @@ impl World {
     /// Gives one input to a host's agent, if it runs, and performs the outputs.
     pub(crate) fn feed(&mut self, no: HostNo, input: Input) {
         let host = &mut self.hosts[no as usize];
+        if !host.is_up() {
+            return;
+        }
         let now = host.clock.local(self.now);
         let wall = host.clock.wall(self.now);
-        let Some(node) = host.node.as_mut() else { return };
-        node.note_backlog(now, !host.backlog.is_empty());
-        let outputs = &mut self.outputs;
-        // A node that panics is dropped and never read again, as in the real agent.
-        if let Err(why) = catch_unwind(AssertUnwindSafe(|| node.handle(now, wall, input, outputs))) {
+        let call = Call { now, wall, has_backlog: !host.backlog.is_empty(), input };
+        if let Err(why) = host.node.call(call, &mut self.outputs) {
             return self.panicked(no, why);
         }
         self.lag = self.outputs.cost * COST * host.slow;
@@ -323,7 +330,7 @@ impl World {
             self.outputs.list = list;
         }
         let host = &mut self.hosts[no as usize];
-        host.due = host.node.as_ref().and_then(|node| node.next_deadline());
+        host.due = host.node.get().and_then(|node| node.next_deadline());
         self.arm(no);
     }
 
@@ -359,7 +366,8 @@ impl World {
             Err(why) => return self.panicked(no, why),
         };
         let host = &mut self.hosts[no as usize];
-        host.node = Some(Box::new(node));
+        host.node = CoreSlot::Present(Box::new(node));
+        host.unreadable_frames = 0;
         // The core does not repeat the names that the previous agent process reported, so a new zone would lack them.
         host.zone = zone.filter(|_| self.answers.services(no).next().is_none());
         host.armed = None;

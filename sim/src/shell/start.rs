@@ -446,7 +446,7 @@ mod tests {
         assert_eq!(world.checks.violations, []);
         assert!(world.settled().is_ok());
         for host in &world.hosts {
-            let node = host.node.as_ref().ok_or("an agent is gone")?;
+            let node = host.node.get().ok_or("an agent is gone")?;
             assert_eq!(Some(node_view::state_hash(node)), root, "host {} wrote something", host.no);
             assert_eq!(
                 (host.processes.all.len(), host.boot),

@@ -8,6 +8,18 @@ use crate::world::queue::{MS, Nanos};
 /// The virtual time between two updates of the counters.
 const STEP: Nanos = 100 * MS;
 
+/// Something that the user should know while runs execute.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Notice {
+    /// The runs that start now will need about this many bytes.
+    ExpectedMemory(u64),
+    /// A seed starts again on one thread, because a node was needed while another thread had it.
+    Restart {
+        /// The virtual time that the seed had reached.
+        at_ms: u64,
+    },
+}
+
 /// Counters shared by the threads that run seeds and the thread that shows progress.
 #[derive(Debug, Default)]
 pub struct ProgressCounters {
@@ -16,10 +28,20 @@ pub struct ProgressCounters {
     past_ms: AtomicU64,
     at_ms: AtomicU64,
     end_ms: AtomicU64,
+    is_settled: AtomicBool,
     is_interrupted: AtomicBool,
+    /// The highest estimate of memory so far, in bytes.
+    expected_memory: AtomicU64,
+    notify: Option<fn(Notice)>,
 }
 
 impl ProgressCounters {
+    /// Creates counters that pass each notice to `notify`.
+    #[must_use]
+    pub fn with_notices(notify: fn(Notice)) -> Self {
+        Self { notify: Some(notify), ..Self::default() }
+    }
+
     /// Returns the number of finished seeds.
     #[must_use]
     pub fn done(&self) -> u64 {
@@ -44,6 +66,12 @@ impl ProgressCounters {
         self.past_ms.load(Ordering::Relaxed)
     }
 
+    /// True if the timeline of the seed that reported last is over, and its cluster has settled.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.is_settled.load(Ordering::Relaxed)
+    }
+
     /// Asks all runs to stop after their current event.
     pub fn interrupt(&self) {
         self.is_interrupted.store(true, Ordering::Relaxed);
@@ -55,8 +83,19 @@ impl ProgressCounters {
         self.is_interrupted.load(Ordering::Relaxed)
     }
 
+    /// Reports the memory that the next runs need, unless earlier ones needed as much.
+    pub(crate) fn expect_memory(&self, bytes: u64) {
+        let earlier = self.expected_memory.fetch_max(bytes, Ordering::Relaxed);
+        if let Some(notify) = self.notify
+            && bytes > earlier
+        {
+            notify(Notice::ExpectedMemory(bytes));
+        }
+    }
+
     pub(crate) fn start_seed(&self, end: Nanos) {
         self.at_ms.store(0, Ordering::Relaxed);
+        self.is_settled.store(false, Ordering::Relaxed);
         self.end_ms.store(end / MS, Ordering::Relaxed);
     }
 
@@ -64,6 +103,15 @@ impl ProgressCounters {
     pub(crate) fn advance(&self, before: Nanos, now: Nanos) {
         self.past_ms.fetch_add(now / MS - before / MS, Ordering::Relaxed);
         self.at_ms.store(now / MS, Ordering::Relaxed);
+    }
+
+    /// Takes back the progress of a seed that starts again. Its last report may be up to one step before `now`.
+    pub(crate) fn restart_seed(&self, now: Nanos) {
+        let _ =
+            self.past_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |past| Some(past.saturating_sub(now / MS)));
+        if let Some(notify) = self.notify {
+            notify(Notice::Restart { at_ms: now / MS });
+        }
     }
 
     pub(crate) fn finish_seed(&self, is_broken: bool) {
@@ -85,9 +133,11 @@ impl World {
             }
             if self.now >= reported + STEP {
                 watch.advance(reported, self.now);
+                watch.is_settled.store(self.checks.is_settled, Ordering::Relaxed);
                 reported = self.now;
             }
         }
+        self.leave_pool();
         false
     }
 }

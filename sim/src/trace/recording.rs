@@ -141,6 +141,11 @@ impl Recorder {
         let heat = HeatMap::new(hosts);
         Self { step, next: step, bytes_before: (0, BTreeMap::new()), series, heat }
     }
+
+    /// The time of the next sample, which reads all cores.
+    pub(crate) const fn next_at(&self) -> Nanos {
+        self.next
+    }
 }
 
 #[cfg(test)]

@@ -221,6 +221,11 @@ impl Disk {
         (last, !self.waiting.is_empty())
     }
 
+    /// The last commit of the fsync that runs.
+    pub(crate) fn last_in_progress(&self) -> Option<PersistSeq> {
+        self.runs_in_progress.iter().next_back().map(|(seq, _)| *seq)
+    }
+
     /// Makes all queued commits durable, as when an agent waits for its disk before it restarts.
     pub(crate) fn settle(&mut self) {
         let commits: Vec<Commit> = self.runs_in_progress.drain(..).chain(self.waiting.drain(..)).collect();

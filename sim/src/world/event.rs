@@ -112,6 +112,15 @@ impl Event {
         }
     }
 
+    /// The host whose agent handles the event, unless the event may read or call other hosts' cores too.
+    pub(crate) const fn sole_host(&self) -> Option<HostNo> {
+        match self {
+            Self::Turn { host } => Some(*host),
+            Self::DialEnds { .. } | Self::DataTask { .. } => None,
+            _ => self.agent(),
+        }
+    }
+
     /// The host on which the event happens without an agent. Only a suspension of that host delays it.
     pub(crate) const fn machine(&self) -> Option<HostNo> {
         if let Self::Process { host, .. } | Self::AgentStarts { host, .. } = self { Some(*host) } else { None }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use dunlin_core::Counts;
 use dunlin_core::contract::NodeConfig;
 use dunlin_core::contract::{CurrentRecord, DriverCommand, DriverEvent, HostReport, StartFailure};
-use dunlin_core::{Counts, Node};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
@@ -19,6 +19,7 @@ use dunlin_names::Zone;
 
 use crate::scenario::Scenario;
 use crate::world::clock::Clock;
+use crate::world::core_slot::CoreSlot;
 use crate::world::disk::Disk;
 use crate::world::event::Event;
 use crate::world::host_network::HostNetwork;
@@ -54,7 +55,7 @@ pub(crate) struct Host {
     /// The next deadline of its agent, by its own clock.
     pub(crate) due: Option<Instant>,
     /// The agent's core while one runs.
-    pub(crate) node: Option<Box<Node>>,
+    pub(crate) node: CoreSlot,
     /// The factor by which its agent computes more slowly than normal.
     pub(crate) slow: u64,
     pub(crate) clock: Clock,
@@ -64,6 +65,8 @@ pub(crate) struct Host {
     pub(crate) boot: u32,
     /// Events that wait while the agent is paused or busy, in order.
     pub(crate) backlog: VecDeque<Event>,
+    /// The dials to this host that wait in other hosts' backlogs. Their turns there also call this host's core.
+    pub(crate) deferred_dials: u32,
     /// When the queued turn for the first event of the backlog is due.
     pub(crate) turn: Option<Nanos>,
     /// Its monotonic time at its last suspension, if any.
@@ -73,6 +76,8 @@ pub(crate) struct Host {
     /// Bytes that its agents received, with headers.
     pub(crate) bytes_received: u64,
     pub(crate) messages_sent: u64,
+    /// The frames that its agent could not read, as of the last check.
+    pub(crate) unreadable_frames: u64,
     pub(crate) is_on: bool,
     pub(crate) name: NodeName,
     pub(crate) address: IpAddr,
@@ -176,7 +181,8 @@ impl Host {
             processes: Processes::default(),
             network: HostNetwork::new(scenario, no),
             rng: own.split("chance").rng(),
-            node: None,
+            node: CoreSlot::Empty,
+            unreadable_frames: 0,
             ended: None,
             boot: 0,
             adopted: 0,
@@ -194,6 +200,7 @@ impl Host {
             suspended: None,
             busy_until: 0,
             backlog: VecDeque::new(),
+            deferred_dials: 0,
             turn: None,
             slow: 1,
             hung_until: 0,
@@ -226,7 +233,7 @@ impl Host {
 
     /// True if an agent runs here.
     pub(crate) const fn is_up(&self) -> bool {
-        self.node.is_some()
+        !self.node.is_empty()
     }
 
     /// True if its agent runs and is not paused.
@@ -236,7 +243,7 @@ impl Host {
 
     /// The generation of the running agent.
     pub(crate) fn running(&self) -> Option<Generation> {
-        self.node.as_ref().map(|node| node.gossip().generation())
+        self.node.generation()
     }
 
     /// Returns the host's links for changes. First adds their lifetime up to the last check to the total.
@@ -267,7 +274,7 @@ impl Host {
 
     /// The output counts of all its agents.
     pub(crate) fn counts(&self) -> Counts {
-        self.node.as_ref().map_or(self.past, |node| self.past.plus(&node.counts()))
+        self.node.get().map_or(self.past, |node| self.past.plus(&node.counts()))
     }
 
     /// Reinstalls the host. It gets an empty disk and a new key, so it is a new node with a new name.

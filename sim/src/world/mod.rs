@@ -4,6 +4,7 @@ pub(crate) mod boot;
 pub(crate) mod bucket;
 pub(crate) mod by_id;
 pub(crate) mod clock;
+pub(crate) mod core_slot;
 pub(crate) mod data;
 pub(crate) mod disk;
 pub(crate) mod event;
@@ -80,4 +81,6 @@ pub(crate) struct World {
     pub(crate) run_log: Option<Box<RunLog>>,
     /// The buffer for the outputs of the current call into a core.
     pub(crate) outputs: Outputs,
+    /// Set only while the world uses several threads.
+    pub(crate) lookahead: Option<crate::shell::lookahead::Lookahead>,
 }

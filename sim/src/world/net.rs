@@ -429,6 +429,14 @@ impl Net {
         draw_latency(table, &mut self.rng) + self.jitter()
     }
 
+    /// The shortest time that a packet can take between any two hosts.
+    pub(crate) fn min_latency(&self) -> Nanos {
+        let between_sites = self.internet.as_ref().map(|internet| &internet.latency);
+        let tables = [&self.conditions.latency, &self.zones.latency].into_iter().chain(self.zones.between.values());
+        let of_pairs = self.conditions.pairs.as_ref().and_then(|pairs| pairs.min_latency());
+        tables.chain(between_sites).filter_map(|table| table.first().copied()).chain(of_pairs).min().unwrap_or(0)
+    }
+
     fn jitter(&mut self) -> Nanos {
         if self.conditions.jitter > 0 { self.rng.below(self.conditions.jitter) } else { 0 }
     }

@@ -2,6 +2,8 @@
 //!
 //! The heap holds only keys. Each is one integer, so comparing them needs no branch. The events stay in a slab, because
 //! moving large values through the heap would cost more than the rest of the queue.
+//!
+//! A world with several threads *scouts* the next events: it looks at each once, and moves its key to a second heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -31,10 +33,24 @@ fn place(key: u128) -> usize {
     usize::try_from(key & ((1 << PLACE) - 1)).unwrap_or(usize::MAX)
 }
 
+/// An event's place in the order of all events.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct Position(u128);
+
+impl Position {
+    pub(crate) fn time(self) -> Nanos {
+        time(self.0)
+    }
+}
+
 /// A priority queue of events.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     heap: BinaryHeap<Reverse<u128>>,
+    /// The keys of the scouted events, which `heap` lacks.
+    scouted: BinaryHeap<Reverse<u128>>,
+    /// The key of the last popped event.
+    popped: u128,
     slab: Vec<Option<E>>,
     free: Vec<usize>,
     sequence: u64,
@@ -45,7 +61,15 @@ pub(crate) struct Queue<E> {
 
 impl<E> Queue<E> {
     pub(crate) const fn new() -> Self {
-        Self { heap: BinaryHeap::new(), slab: Vec::new(), free: Vec::new(), sequence: 0, is_top_popped: false }
+        Self {
+            heap: BinaryHeap::new(),
+            scouted: BinaryHeap::new(),
+            popped: 0,
+            slab: Vec::new(),
+            free: Vec::new(),
+            sequence: 0,
+            is_top_popped: false,
+        }
     }
 
     /// Schedules `event` for time `at`.
@@ -82,19 +106,43 @@ impl<E> Queue<E> {
     pub(crate) fn postpone(&mut self, now: Nanos, by: i64, is_match: impl Fn(&E) -> bool) {
         // The key of the popped event must go first, because it might not stay at the top.
         self.settle();
-        let Self { heap, slab, .. } = self;
+        let Self { heap, scouted, slab, .. } = self;
         let moved = |Reverse(key): Reverse<u128>| {
             let moves = slab[place(key)].as_ref().is_some_and(&is_match);
             let at = if moves { time(key).saturating_add_signed(by).max(now) } else { time(key) };
             Reverse(u128::from(at) << 64 | key & u128::from(u64::MAX))
         };
         *heap = std::mem::take(heap).into_iter().map(moved).collect();
+        *scouted = std::mem::take(scouted).into_iter().map(moved).collect();
     }
 
     /// When the next event happens.
     pub(crate) fn next_at(&mut self) -> Option<Nanos> {
         self.settle();
-        self.heap.peek().map(|Reverse(key)| time(*key))
+        // The keys are reversed, so the greater one is earlier. `None` is the least.
+        self.heap.peek().max(self.scouted.peek()).map(|Reverse(key)| time(*key))
+    }
+
+    /// The position of the last popped event.
+    pub(crate) const fn position(&self) -> Position {
+        Position(self.popped)
+    }
+
+    pub(crate) fn count_scouted(&self) -> usize {
+        self.scouted.len()
+    }
+
+    /// The first event that is not scouted. Call [`Self::next_at`] after each pop first.
+    pub(crate) fn peek_unscouted(&self) -> Option<(Position, &E)> {
+        assert!(!self.is_top_popped);
+        let Reverse(key) = *self.heap.peek()?;
+        Some((Position(key), self.slab[place(key)].as_ref()?))
+    }
+
+    /// Marks the first event that is not scouted. That does not change the order of events.
+    pub(crate) fn mark_scouted(&mut self) {
+        self.settle();
+        self.scouted.extend(self.heap.pop());
     }
 
     /// The number of events pushed so far.
@@ -106,11 +154,17 @@ impl<E> Queue<E> {
     /// Takes the next event, if it is due by `until`.
     pub(crate) fn pop(&mut self, until: Nanos) -> Option<(Nanos, E)> {
         self.settle();
-        let Reverse(key) = *self.heap.peek()?;
+        let is_scouted = self.scouted.peek() > self.heap.peek();
+        let Reverse(key) = *if is_scouted { self.scouted.peek() } else { self.heap.peek() }?;
         if time(key) > until {
             return None;
         }
-        self.is_top_popped = true;
+        if is_scouted {
+            self.scouted.pop();
+        } else {
+            self.is_top_popped = true;
+        }
+        self.popped = key;
         self.free.push(place(key));
         self.slab[place(key)].take().map(|event| (time(key), event))
     }
@@ -147,6 +201,9 @@ mod tests {
             let at = [rng.below(20), Nanos::MAX - rng.below(2)][usize::from(rng.below(10) == 0)];
             queue.push(at, step);
             tree.insert((at, step), step);
+            if rng.below(2) == 0 {
+                queue.mark_scouted();
+            }
             if rng.below(3) > 0 {
                 assert_eq!(queue.next_at(), tree.first_key_value().map(|((at, _), _)| *at));
                 assert_eq!(queue.pop(Nanos::MAX), tree.pop_first().map(|((at, _), event)| (at, event)));

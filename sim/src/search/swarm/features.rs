@@ -341,7 +341,7 @@ mod tests {
             let service = service_key(&line.name).ok_or("a name")?;
             let has_ended = |host: &Host| {
                 let replica = ReplicaKey { service: service.clone(), slot: Slot::Node(host.id) };
-                host.node.as_ref().is_some_and(|node| node_view::is_finished(node, &replica))
+                host.node.get().is_some_and(|node| node_view::is_finished(node, &replica))
             };
             assert!(world.hosts.iter().all(has_ended), "{text}{:?}", world.operator.refused);
             assert_eq!(world.checks.violations, [], "{text}");

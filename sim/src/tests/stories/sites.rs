@@ -61,7 +61,7 @@ fn dead_agent_at_another_site_refuses_nothing() {
 fn nodes_of_a_new_cluster_learn_their_sites_and_entries() {
     let world = Story::cluster(5).sites(SHOPS).at("20s").run_so_far();
     let id = |no: usize| world.hosts[no].id;
-    let sites = world.hosts[4].node.as_ref().expect("it runs").view().sites();
+    let sites = world.hosts[4].node.get().expect("it runs").view().sites();
     assert_eq!([0, 1, 2, 3, 4].map(|no| sites.is_entry(id(no))), [true, true, false, false, false]);
     assert!(!sites.are_apart(id(2), id(3)));
     assert!(sites.are_apart(id(2), id(4)));

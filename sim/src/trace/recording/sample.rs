@@ -65,7 +65,7 @@ impl World {
             // A claim is a takeover if the replica runs on a host that the claimant cannot reach and has marked down.
             // If it has not marked that host down, the claim is for a new revision.
             let is_away = |host: HostNo| net.is_partitioned(host, by) || hosts[host as usize].paused_until > *now;
-            let node = hosts[by as usize].node.as_ref();
+            let node = hosts[by as usize].node.get();
             let holds = |host: HostNo| node.and_then(|node| node_view::member(node, hosts[host as usize].id));
             let on = truth.runs.get(replica).into_iter().flatten().map(|run| run.host).filter(|host| *host != by);
             let away: Vec<HostNo> =
@@ -86,7 +86,7 @@ impl World {
     fn query_wait_reasons(&mut self, at: Nanos) {
         let judged: Vec<HostNo> = self.checked_hosts().filter(|host| host.is_up()).map(|host| host.no).collect();
         let well = judged.iter().copied().find(|no| self.is_healthy(*no, 0)).or_else(|| judged.first().copied());
-        let Some(node) = well.and_then(|no| self.hosts[no as usize].node.as_ref()) else { return };
+        let Some(node) = well.and_then(|no| self.hosts[no as usize].node.get()) else { return };
         let why = node_view::waiting(node);
         let by = well.unwrap_or_default();
         if let Some(run_log) = &mut self.run_log {
@@ -96,7 +96,7 @@ impl World {
 
     /// True if the cluster wants a replica that is ready nowhere.
     fn is_missing(&self, replica: &ReplicaKey) -> bool {
-        let node = self.checked_hosts().find_map(|host| host.node.as_ref());
+        let node = self.checked_hosts().find_map(|host| host.node.get());
         let is_ready = self.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready);
         !is_ready && node.is_none_or(|node| node_view::wants(node, replica) && !node_view::is_finished(node, replica))
     }
@@ -195,22 +195,18 @@ impl World {
     /// Maps each state hash to the number of nodes that hold it and one of those nodes.
     fn states(&self) -> BTreeMap<u64, (u64, &Node)> {
         let mut states = BTreeMap::new();
-        for node in self.checked_hosts().filter_map(|host| host.node.as_deref()) {
+        for node in self.checked_hosts().filter_map(|host| host.node.get()) {
             states.entry(node_view::state_hash(node)).or_insert((0, node)).0 += 1;
         }
         states
     }
 
     fn sample_agreement(&self, series: &mut Series, heat: &mut HeatMap) {
-        let nodes: Vec<_> = self.checked_hosts().filter_map(|host| host.node.as_ref()).collect();
+        let nodes: Vec<_> = self.checked_hosts().filter_map(|host| host.node.get()).collect();
         let states = self.states();
         let commonest = states.iter().max_by_key(|(_, (nodes, _))| *nodes).map(|(state, _)| *state);
         for (no, letters) in heat.hosts.iter().zip(&mut heat.letters) {
-            let state = self
-                .hosts
-                .get(*no as usize)
-                .and_then(|host| host.node.as_ref())
-                .map(|node| node_view::state_hash(node));
+            let state = self.hosts.get(*no as usize).and_then(|host| host.node.get()).map(node_view::state_hash);
             letters.push(state.map_or(' ', |state| if Some(state) == commonest { '.' } else { 'x' }));
         }
         series.nodes_up.push(nodes.len() as u64);

@@ -8,7 +8,6 @@ use dunlin_sim::bench::figures::{Figure, SavedFigures, measure, stored};
 use dunlin_sim::cli::ProgressCounters;
 
 use super::compare::{format_change, format_figure};
-use super::large_pages;
 use crate::command::{CommandResult, sim};
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -26,10 +25,9 @@ pub(in crate::command) fn run(
     save: Option<&Path>,
     json: bool,
 ) -> CommandResult {
-    large_pages::enable_if_useful(nodes.unwrap_or(NODES), 1);
     let baseline = baseline.map(read).transpose()?;
     let nodes = nodes.unwrap_or_else(|| baseline.as_ref().map_or(NODES, |stored| stored.nodes));
-    let watch = ProgressCounters::default();
+    let watch = sim::create_counters();
     let begin = Instant::now();
     let all = if rows.is_empty() { dunlin_sim::bench::figures::list().len() } else { rows.len() };
     let progress_text = || progress_line(&watch, all, begin.elapsed().as_secs_f64());
@@ -46,14 +44,14 @@ pub(in crate::command) fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Formats the progress line: position, speed and remaining time.
+/// Formats the progress line: position and speed.
 #[allow(clippy::cast_precision_loss, reason = "a few rows")]
 fn progress_line(watch: &ProgressCounters, all: usize, passed: f64) -> String {
     let (at, end) = watch.time_ms();
     let share = (watch.done() as f64 + at as f64 / end.max(1) as f64) / all.max(1) as f64;
     let pace = sim::pace(watch.past_ms(), passed);
-    let left = sim::format_remaining(share, passed);
-    format!("{} of {all} rows done, the next at {} of {} s, {pace}, {left}", watch.done(), at / 1_000, end / 1_000)
+    let percent = sim::format_progress(share, None);
+    format!("{} of {all} rows done, the next at {} of {} s, {pace}, {percent}", watch.done(), at / 1_000, end / 1_000)
 }
 
 fn read(file: &Path) -> Result<SavedFigures, Failure> {

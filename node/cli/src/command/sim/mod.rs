@@ -5,7 +5,6 @@ mod estimate;
 pub(super) mod figures;
 pub(super) mod from_cluster;
 pub(super) mod init;
-pub(super) mod large_pages;
 pub(super) mod place;
 pub(super) mod sweep;
 pub(super) mod trace;
@@ -16,12 +15,12 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use dunlin_sim::cli::{Outcome, ProgressCounters, RunOptions};
+use dunlin_sim::cli::{Notice, Outcome, ProgressCounters, RunOptions};
 use dunlin_sim::scenario::is_compose;
 use nix::sys::signal::Signal;
 use serde::Serialize;
 
-use self::estimate::Estimate;
+use self::estimate::{Estimate, extrapolate_seeds, format_progress, warn_of_memory};
 use super::CommandResult;
 use crate::args::Sim;
 use crate::client::Client;
@@ -42,6 +41,7 @@ struct ScenarioRow {
 }
 
 pub(super) fn run(client: &Client, args: &Sim) -> CommandResult {
+    crate::allocator::switch_to_mimalloc();
     match args {
         Sim::List { json } => list(*json),
         Sim::Figures { rows, nodes, baseline, save, json } => {
@@ -69,7 +69,6 @@ pub(super) fn run(client: &Client, args: &Sim) -> CommandResult {
             };
             let options =
                 RunOptions { scenario: scenario.clone(), nodes: *nodes, seeds, jobs: (*jobs).max(1), json: *json };
-            large_pages::enable_if_useful(nodes.unwrap_or(0), options.jobs);
             run_all(&options, folder.as_deref(), traces)
         }
     }
@@ -83,7 +82,7 @@ pub(super) fn run_file(file: &str, seeds: Option<&str>, folder: Option<&Path>, j
 }
 
 fn run_all(options: &RunOptions, folder: Option<&Path>, traces: &Path) -> CommandResult {
-    let watch = Arc::new(ProgressCounters::default());
+    let watch = Arc::new(create_counters());
     interrupt_on_signals(Arc::clone(&watch))?;
     let outcomes = match folder {
         None => run_with_progress(options, &watch, dunlin_sim::cli::run_watched)?,
@@ -101,6 +100,21 @@ fn run_all(options: &RunOptions, folder: Option<&Path>, traces: &Path) -> Comman
     let finished = outcomes.iter().filter(|outcome| !outcome.is_interrupted).count();
     progress::print_note(&format!("interrupted: {finished} of {} seeds ran to the end", options.count_seeds()));
     Ok(ExitCode::from(INTERRUPTED))
+}
+
+/// Creates progress counters that print their notices.
+fn create_counters() -> ProgressCounters {
+    ProgressCounters::with_notices(|notice| match notice {
+        Notice::ExpectedMemory(expected) => {
+            if let Some(warning) = warn_of_memory(expected, dunlin_host::capacity().memory_bytes) {
+                progress::print_note(&warning);
+            }
+        }
+        Notice::Restart { at_ms } => progress::print_note(&format!(
+            "note: threads got in each other's way at {} s, so this seed starts again on one thread",
+            at_ms / 1_000
+        )),
+    })
 }
 
 /// Makes Ctrl-C and SIGTERM stop the runs. A second Ctrl-C ends the process. A second SIGTERM does not, because
@@ -169,18 +183,17 @@ fn progress_line(watch: &ProgressCounters, estimate: &mut Estimate, seeds: u64, 
         return format!("{what}: {time}");
     }
     let pace = pace(watch.past_ms(), passed);
-    if done == 0 {
-        // No seed has shown yet what a whole run costs.
-        let fraction = watch.past_ms() as f64 / end.max(1) as f64 / seeds as f64;
-        let count = if seeds == 1 { String::new() } else { format!("0/{seeds} seeds, ") };
-        return format!("{count}{time}, {pace}, {}", estimate.update(fraction.min(1.0), passed));
+    let fraction = watch.past_ms() as f64 / end.max(1) as f64 / seeds as f64;
+    if seeds == 1 {
+        let left = estimate.update(fraction.min(1.0), passed, watch.is_settled());
+        return format!("{time}, {pace}, {}", format_progress(fraction, left));
     }
     let bad =
         if broken == 0 { String::new() } else { format!(", {}", progress::red(&format!("{broken} broke a promise"))) };
-    // Only one of the parallel runs reports its position. Assume that the others are equally far.
-    let under_way = u64::try_from(jobs).unwrap_or(1).clamp(1, (seeds - done).max(1)) as f64;
-    let runs = done as f64 + under_way * at as f64 / end.max(1) as f64;
-    format!("{done}/{seeds} seeds{bad}, {time}, {pace}, {}", format_remaining(runs / seeds as f64, passed))
+    let left = extrapolate_seeds(done, seeds, jobs as u64, passed);
+    // Seeds may differ in length, so the virtual time counts only until one has finished.
+    let fraction = if done == 0 { fraction } else { done as f64 / seeds as f64 };
+    format!("{done}/{seeds} seeds{bad}, {time}, {pace}, {}", format_progress(fraction, left))
 }
 
 /// Formats the speed of simulating `past_ms` virtual milliseconds in `passed` real seconds.
@@ -195,15 +208,6 @@ pub(super) fn speed(times: f64) -> String {
         return format!("{times:.2} x");
     }
     if (0.05..9.95).contains(&times) { format!("{times:.1} x") } else { format!("{times:.0} x") }
-}
-
-/// Formats the completed fraction and the remaining time, extrapolated from `passed` seconds.
-pub(super) fn format_remaining(share: f64, passed: f64) -> String {
-    let percent = format!("{:.0} %", share.clamp(0.0, 1.0) * 100.0);
-    if share < 0.01 {
-        return percent;
-    }
-    format!("{percent}, {:.0} s left", (passed * (1.0 - share) / share).clamp(0.0, 1e7))
 }
 
 /// Runs the seeds and writes a report. It checks that the folder is writable before running anything.
@@ -384,7 +388,10 @@ mod tests {
         dunlin_sim::cli::run_watched(&options(1..=2), &watch).expect("it runs");
         assert!(watch.past_ms() > 0 && pace(90_000, 6.0) == "15 x real time", "{}", watch.past_ms());
         let text = first_line(&watch, 100, 1, 6.0);
-        assert!(text.starts_with("2/100 seeds, 1500.0 of 1500 s, ") && text.ends_with(" %, 194 s left"), "{text}");
+        assert!(
+            text.starts_with("2/100 seeds, 1500.0 of 1500 s, ") && text.ends_with("2 %, roughly 5 min left"),
+            "{text}"
+        );
         assert!(
             first_line(&watch, 2, 1, 2.0).starts_with("recording one of 2 seeds: "),
             "{}",

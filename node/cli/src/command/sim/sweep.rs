@@ -8,7 +8,6 @@ use std::time::Instant;
 use dunlin_sim::bench::sweep::{SizeRow, Sweep, SweepOptions, sweep};
 use dunlin_sim::cli::ProgressCounters;
 
-use super::large_pages;
 use crate::args::SimSweep;
 use crate::command::{CommandResult, sim};
 use crate::failure::Failure;
@@ -24,11 +23,10 @@ pub(in crate::command) fn run(args: &SimSweep) -> CommandResult {
         seeds: args.seeds.as_deref().map(sim::range).transpose()?,
         jobs: args.jobs.max(1),
     };
-    large_pages::enable_if_useful(options.sizes.iter().copied().max().unwrap_or(0), options.jobs);
     if let Some(folder) = &args.report {
         std::fs::create_dir_all(folder).map_err(|e| write_failure(folder, &e))?;
     }
-    let watch = ProgressCounters::default();
+    let watch = sim::create_counters();
     let size = Mutex::new(Size::default());
     let begin = Instant::now();
     let passed = || begin.elapsed().as_secs_f64();
@@ -104,7 +102,7 @@ fn progress_line(options: &SweepOptions, begun: Size, watch: &ProgressCounters, 
     let all: f64 = options.sizes.iter().copied().map(work).sum();
     let share = (smaller().map(work).sum::<f64>() + of_size * work(size)) / all.max(1.0);
     let pace = sim::pace(watch.past_ms() - begun.past_ms, passed - begun.passed);
-    format!("{size} nodes ({place} of {} sizes), {pace}, {}", options.sizes.len(), sim::format_remaining(share, passed))
+    format!("{size} nodes ({place} of {} sizes), {pace}, {}", options.sizes.len(), sim::format_progress(share, None))
 }
 
 fn table(rows: &[SizeRow]) -> Table {
@@ -177,10 +175,10 @@ mod tests {
         let watch = ProgressCounters::default();
         let of =
             |options: &SweepOptions, nodes| progress_line(options, Size { nodes, ..Size::default() }, &watch, 10.0);
-        assert_eq!(of(&options, 300), "300 nodes (2 of 2 sizes), 0 x real time, 25 %, 30 s left");
+        assert_eq!(of(&options, 300), "300 nodes (2 of 2 sizes), 0 x real time, 25 %");
         assert_eq!(of(&options, 100), "100 nodes (1 of 2 sizes), 0 x real time, 0 %");
         // Ten runs of the smaller size have as many nodes as one of the larger.
         let options = SweepOptions { sizes: vec![1_000, 10_000], seeds: None, ..options };
-        assert_eq!(of(&options, 10_000), "10000 nodes (2 of 2 sizes), 0 x real time, 50 %, 10 s left");
+        assert_eq!(of(&options, 10_000), "10000 nodes (2 of 2 sizes), 0 x real time, 50 %");
     }
 }

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use dunlin_sim::cli::{Outcome, Progress, ProgressCounters, RunOptions, Shrunk};
+use dunlin_sim::cli::{Outcome, Progress, RunOptions, Shrunk};
 use serde::Serialize;
 
 use crate::command::CommandResult;
@@ -55,7 +55,7 @@ struct ReplayRow<'a> {
 
 /// `dunlin sim replay`
 pub(in crate::command) fn replay(file: &str, json: bool) -> CommandResult {
-    let watch = ProgressCounters::default();
+    let watch = super::create_counters();
     let replayed = super::while_seeds_run(1, 1, &watch, || dunlin_sim::cli::replay(file, &watch))
         .map_err(|e| Failure::usage(e, "dunlin sim replay NAME.trace.yaml"))?;
     if json {

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use dunlin_sim::cli::{ProgressCounters, RunOptions};
+use dunlin_sim::cli::RunOptions;
 use serde_json::{Value, json};
 
 use crate::command::{CommandResult, sim};
@@ -37,7 +37,7 @@ fn document(what: &str, nodes: Option<u32>, seed: Option<u64>) -> Result<Value, 
     let recorded = dunlin_sim::cli::load(what).ok().and_then(|scenario| scenario.recorded);
     let seed = seed.or_else(|| recorded.map(|recorded| recorded.seed)).unwrap_or(1);
     let options = RunOptions { scenario: what.to_owned(), nodes, seeds: seed..=seed, jobs: 1, json: false };
-    let (_, report) = sim::run_with_progress(&options, &ProgressCounters::default(), dunlin_sim::cli::run_reported)?;
+    let (_, report) = sim::run_with_progress(&options, &sim::create_counters(), dunlin_sim::cli::run_reported)?;
     serde_json::from_str(&report.json).map_err(|e| Failure::failed(format!("cannot parse the report: {e}")))
 }
 

@@ -1,0 +1,89 @@
+//! Estimates the memory that a run needs.
+//!
+//! Nodes start with shared copies of one state, and each gets its own copy of whatever changes. So the memory grows
+//! with the hosts times the replicas that change. The factors are fitted to the peaks in the test.
+
+use super::{Action, Scenario, ServiceLine, Start, Step, Target};
+
+const BASE_BYTES: u64 = 40_000_000;
+const BYTES_PER_HOST: u64 = 110_000;
+/// The cost of a changed replica on each host.
+const BYTES_PER_CHANGE: u64 = 900;
+/// The cost of a replica with data on each host, with its group's leases, copies and history.
+const BYTES_PER_GROUP: u64 = 5_500;
+/// The replicas that count as changed for each one of a failed host, because a node copies whole pages of records.
+const CHANGES_PER_MOVE: u64 = 4;
+
+impl Scenario {
+    /// Estimates the peak memory of one run, in bytes.
+    pub(crate) fn estimate_memory(&self) -> u64 {
+        let replicas = self.count_all_replicas();
+        let own_state = if self.has_data() {
+            BYTES_PER_GROUP * replicas
+        } else {
+            BYTES_PER_CHANGE * self.count_changes(replicas).min(replicas)
+        };
+        u64::from(self.hosts).saturating_mul(BYTES_PER_HOST + own_state).saturating_add(BASE_BYTES)
+    }
+
+    fn count_all_replicas(&self) -> u64 {
+        let count = |line: &ServiceLine| {
+            let stacks = line.stacks.map_or(1, |stacks| stacks.among(self.hosts));
+            u64::from(line.replicas.among(self.hosts)) * u64::from(stacks)
+        };
+        self.services.iter().map(count).sum()
+    }
+
+    /// Roughly how often one of the scenario's `replicas` starts or stops.
+    fn count_changes(&self, replicas: u64) -> u64 {
+        if self.start != Start::Running || self.churn.is_some() {
+            return replicas;
+        }
+        let count = |step: &Step| match &step.action {
+            Action::Deploy { .. } | Action::Scale { .. } | Action::Rollout { .. } | Action::Remove { .. } => replicas,
+            Action::Crash { hosts, .. }
+            | Action::Cut { hosts, .. }
+            | Action::HostFault { hosts, .. }
+            | Action::Order { hosts, .. } => {
+                CHANGES_PER_MOVE * replicas * self.count_hosts(hosts) / u64::from(self.hosts.max(1))
+            }
+            _ => 0,
+        };
+        self.timeline.iter().map(count).sum()
+    }
+
+    fn count_hosts(&self, target: &Target) -> u64 {
+        match target {
+            Target::Count(count) => count.among(self.hosts).min(self.hosts).into(),
+            Target::Hosts(hosts) => hosts.len() as u64,
+            Target::Zone(_) => (self.hosts / self.zones.count.max(1)).into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::load;
+
+    #[test]
+    fn estimate_is_within_a_factor_of_two_of_measured_peaks() -> Result<(), String> {
+        // The peak resident memory of a release build, with seed 1.
+        let peaks = [
+            ("steady", 1_000, 124),
+            ("kill-often", 3_000, 723),
+            ("kill-10pct", 1_000, 795),
+            ("mass-deploy", 1_000, 1_836),
+            ("zone-outage", 200, 179),
+            ("zone-outage", 1_000, 2_170),
+            ("cold-start", 300, 308),
+            ("partition-heal", 300, 425),
+            ("failover-zone", 200, 510),
+        ];
+        for (name, hosts, measured_mb) in peaks {
+            let estimate_mb = Scenario { hosts, ..load(name)? }.estimate_memory() / 1_000_000;
+            assert!((measured_mb / 2..=measured_mb * 2).contains(&estimate_mb), "{name}, {hosts}: {estimate_mb} MB");
+        }
+        Ok(())
+    }
+}
