@@ -55,6 +55,14 @@ fn unknown_score_part_is_rejected_with_valid_values() -> Result<(), std::io::Err
 }
 
 #[test]
+fn mimalloc_does_not_start_outside_a_simulation() -> Result<(), std::io::Error> {
+    // With this variable, mimalloc announces its start.
+    let output = Command::new(env::dunlin()).arg("--version").env("MIMALLOC_VERBOSE", "1").output()?;
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    Ok(())
+}
+
+#[test]
 fn large_scenario_from_pipe_has_same_trace_with_all_threads_and_with_half() -> Result<(), Box<dyn std::error::Error>> {
     let world = "name: x\nabout: y\nhosts: 300\nstart: joined\nservices: [{name: web, replicas: 1}]\ntimeline: []\n\
                  settle: 1s\nend: 2s\n";

@@ -17,7 +17,7 @@ const CHANGES_PER_MOVE: u64 = 4;
 impl Scenario {
     /// Estimates the peak memory of one run, in bytes.
     pub(crate) fn estimate_memory(&self) -> u64 {
-        let replicas = self.count_all_replicas();
+        let replicas: u64 = self.services.iter().map(|line| self.count_replicas(line)).sum();
         let own_state = if self.has_data() {
             BYTES_PER_GROUP * replicas
         } else {
@@ -26,12 +26,15 @@ impl Scenario {
         u64::from(self.hosts).saturating_mul(BYTES_PER_HOST + own_state).saturating_add(BASE_BYTES)
     }
 
-    fn count_all_replicas(&self) -> u64 {
-        let count = |line: &ServiceLine| {
-            let stacks = line.stacks.map_or(1, |stacks| stacks.among(self.hosts));
-            u64::from(line.replicas.among(self.hosts)) * u64::from(stacks)
-        };
-        self.services.iter().map(count).sum()
+    /// The most replicas that a service ever has, in all of its stacks.
+    fn count_replicas(&self, line: &ServiceLine) -> u64 {
+        let scaled = self.timeline.iter().filter_map(|step| match &step.action {
+            Action::Scale { service, replicas, .. } if *service == line.name => Some(replicas.among(self.hosts)),
+            _ => None,
+        });
+        let most = scaled.fold(line.replicas.among(self.hosts), u32::max);
+        let stacks = line.stacks.map_or(1, |stacks| stacks.among(self.hosts));
+        u64::from(most) * u64::from(stacks)
     }
 
     /// Roughly how often one of the scenario's `replicas` starts or stops.
@@ -40,7 +43,10 @@ impl Scenario {
             return replicas;
         }
         let count = |step: &Step| match &step.action {
-            Action::Deploy { .. } | Action::Scale { .. } | Action::Rollout { .. } | Action::Remove { .. } => replicas,
+            Action::Deploy { .. } | Action::Remove { .. } => replicas,
+            Action::Scale { service, .. } | Action::Rollout { service, .. } => {
+                self.services.iter().find(|line| line.name == *service).map_or(0, |line| self.count_replicas(line))
+            }
             Action::Crash { hosts, .. }
             | Action::Cut { hosts, .. }
             | Action::HostFault { hosts, .. }
@@ -84,6 +90,21 @@ mod tests {
             let estimate_mb = Scenario { hosts, ..load(name)? }.estimate_memory() / 1_000_000;
             assert!((measured_mb / 2..=measured_mb * 2).contains(&estimate_mb), "{name}, {hosts}: {estimate_mb} MB");
         }
+        Ok(())
+    }
+
+    #[test]
+    fn scaling_up_costs_as_much_as_a_deploy_of_that_size() -> Result<(), String> {
+        let estimate = |rest: &str| {
+            let text = format!("name: x\nabout: y\nhosts: 1000\nsettle: 30s\nend: 60s\n{rest}");
+            crate::scenario::parse("x", &text).map(|scenario| scenario.estimate_memory())
+        };
+        let deployed = estimate("services: [{name: web, replicas: 9000}]\ntimeline: [{at: 9s, deploy: }]")?;
+        let scaled = estimate(
+            "start: running\nservices: [{name: web, replicas: 3}]\n\
+             timeline: [{at: 9s, scale: {service: web, replicas: 9000}}]",
+        )?;
+        assert_eq!(scaled, deployed);
         Ok(())
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn format_progress(fraction: f64, left: Option<f64>) -> String {
 pub(super) fn warn_of_memory(expected: u64, available: u64) -> Option<String> {
     (expected > available).then(|| {
         format!(
-            "warning: this run needs about {} of memory, but this machine has {}; lower --nodes or --jobs",
+            "warning: this run needs about {} of memory, but may use only {}; use fewer nodes or jobs",
             render::bytes(expected),
             render::bytes(available)
         )
