@@ -82,6 +82,7 @@ mod tests {
             ("mass-deploy", 1_000, 1_836),
             ("zone-outage", 200, 179),
             ("zone-outage", 1_000, 2_170),
+            ("zone-outage", 3_200, 20_714),
             ("cold-start", 300, 308),
             ("partition-heal", 300, 425),
             ("failover-zone", 200, 510),
