@@ -29,7 +29,7 @@ pub(super) enum Membership {
     Created {
         cluster: ClusterId,
         join_command: String,
-        /// What to change in the command at another site.
+        /// Tells the user how to change the command for a host at another site.
         advice: Option<String>,
     },
     Joined(ClusterId),

@@ -1,4 +1,4 @@
-//! What the other nodes make of a node's exposure.
+//! Tests how the other nodes interpret a node's exposure.
 
 use core::net::IpAddr;
 
