@@ -12,14 +12,13 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{Base as GossipBase, MemberState};
 use dunlin_gossip::engine::{Gossip, GossipConfig};
 use dunlin_gossip::id::{Generation, NodeId};
-use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase, Refusal, ReplicaKey, Slot, UpdateOrder};
+use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase, Refusal, ReplicaKey, Slot};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
-use crate::allocation::{Durability, OwnAllocation};
-use crate::claims::rebalance;
+use crate::allocation::{OwnAllocation, OwnAllocations, RunEnd};
 use crate::contract::{Adopted, ClaimEvent, DriverCommand, NodeConfig, NodeEvent, Output, Outputs};
 use crate::data::homes::VolumeHomes;
 use crate::dns_names::Names;
@@ -233,15 +232,15 @@ impl Node {
         for (id, record) in claims {
             self.restore_allocation(id, record, found.remove(&id), now, wall, out);
         }
-        self.restore_start_order();
+        self.owned.restore_start_order(&self.view);
         for id in found.into_keys().filter(|_| !planted(Bug::StrayLeftRunning)) {
             // A workload without a claim: the claim never reached the disk, or was withdrawn. `Forget` follows its
             // exit.
             self.log.node(self.me, NodeEvent::StrayStopped { allocation: id });
-            self.stop_stray(id, now, out);
+            self.call_owned(now, out, |owned, call| owned.stop_stray(call, id));
         }
         for refusal in core::mem::take(&mut self.startup.refused) {
-            self.restore_refusal(refusal, now, wall);
+            self.call_owned(now, out, |owned, call| owned.restore_refusal(call, refusal, wall));
         }
         // The host, or the agent's options, may offer fewer resources than before.
         self.shed(now, out);
@@ -250,51 +249,23 @@ impl Node {
         self.scheduler.mark_all_own(&self.owned);
         self.rebalancer.on_adopted(snapshot!(self));
         self.view.services().keys().for_each(|service| self.scheduler.watch_rollout(&self.view, service, now));
-        self.resume_leases(now);
+        self.leases.resume(&self.owned, now);
         self.jobs.schedule_check(now);
         self.names.mark_node(self.me);
         self.scheduler.sweep(now);
     }
 
     /// Handles the first sync. All services are known then, so adopted allocations can look up a missing service.
-    pub(crate) fn on_synced(&mut self, now: Instant) {
+    pub(crate) fn on_synced(&mut self, now: Instant, out: &mut Outputs) {
         self.startup.synced(now);
-        self.majority.schedule_check(now);
+        self.leases.schedule_check(now);
         self.failover.mark_changed(&self.view, now);
         for change in &self.view.recheck_failures() {
             self.on_service(change, now);
         }
         self.release_dependents(None);
-        let is_unknown = |own: &OwnAllocation| own.service.is_none() && own.record.phase != Phase::Stopping;
-        let unknown: Vec<AllocId> =
-            self.owned.map.iter().filter(|(_, own)| is_unknown(own)).map(|(id, _)| *id).collect();
-        for id in unknown {
-            self.look_up_service(id, now);
-        }
-        self.resume_leases(now);
-    }
-
-    /// Resumes the checks of an adopted allocation whose revision became known only after the sync. That happens when a
-    /// halted wave is deployed to all nodes. Without its checks, the allocation would never become ready.
-    pub(crate) fn resume_unknown(&mut self, id: AllocId, now: Instant) {
-        let is_known_now = |own: &OwnAllocation| {
-            own.service.is_none()
-                && own.record.phase.is_live()
-                && self.view.at_revision(&own.record.replica.service, own.record.revision).is_some()
-        };
-        if self.gossip.is_synced() && self.owned.map.get(&id).is_some_and(is_known_now) {
-            self.look_up_service(id, now);
-            self.resume_leases(now);
-        }
-    }
-
-    fn look_up_service(&mut self, id: AllocId, now: Instant) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        own.service = self.view.at_revision(&own.record.replica.service, own.record.revision);
-        if matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) && !own.is_paused {
-            own.begin_checks(now);
-        }
-        self.on_own_changed(id, now, true);
+        self.call_owned(now, out, OwnAllocations::look_up_services);
+        self.leases.resume(&self.owned, now);
     }
 
     /// When a claim of the previous boot ended. Only jobs record that time, so others use the time of the claim. A
@@ -307,26 +278,6 @@ impl Node {
         end.map_or(record.since, |end| end.at)
     }
 
-    /// Restores what pending claims wait for, which no record stores. With stop-first updates, a pending claim waits
-    /// for the running allocations of its replica on this node.
-    fn restore_start_order(&mut self) {
-        if planted(Bug::ReplacedForgotten) {
-            return;
-        }
-        let pending = self.owned.map.iter().filter(|(_, own)| own.record.phase == Phase::Pending);
-        let pending: Vec<(AllocId, ReplicaKey)> = pending.map(|(id, own)| (*id, own.record.replica.clone())).collect();
-        for (id, replica) in pending {
-            if self.view.update_policy(&replica.service).order == UpdateOrder::StartFirst {
-                continue;
-            }
-            let mut before = self.snapshot().own_of(&replica);
-            before.retain(|other| *other != id && self.owned.map.get(other).is_some_and(OwnAllocation::may_run));
-            if let Some(own) = self.owned.map.get_mut(&id) {
-                own.after.extend(&before);
-            }
-        }
-    }
-
     /// Restores one claim of the previous boot. `found` is the driver's report on its workload.
     fn restore_allocation(
         &mut self,
@@ -337,46 +288,26 @@ impl Node {
         wall: Wall,
         out: &mut Outputs,
     ) {
-        let service = self.view.at_revision(&record.replica.service, record.revision);
         let stopping = record.phase == Phase::Stopping;
         let ended = matches!(record.phase, Phase::Exited | Phase::Failed);
-        let was_ready = record.ready;
-        let durability = if ended { Durability::Durable } else { Durability::Staged };
-        let mut own = OwnAllocation::new(record, service, durability, now);
-        own.was_ready =
-            own.record.ready_once || failure::was_ready_at(self.snapshot(), &own.record.replica, own.record.revision);
-        own.has_run = own.was_ready;
-        own.end_pull();
-        own.attempt = found.as_ref().map_or(own.record.restarts + 1, |f| f.attempt);
-        let runs = found.as_ref().is_some_and(|f| f.exit.is_none());
+        let runs = found.as_ref().is_some_and(|found| found.exit.is_none());
         if stopping && !runs {
             // The workload exited while no agent ran. The boot's first batch omits its record, which voids it.
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
             return;
         }
-        if !ended && !stopping && runs {
-            own.well = was_ready;
-            own.start_job_timer(now, Duration::from_millis(wall.0.saturating_sub(own.record.since.0)));
-            own.begin_checks(now);
-            if !matches!(own.record.phase, Phase::Running | Phase::Healthy) {
-                own.record.phase = Phase::Running;
-            }
-            own.unhealthy_since = None;
-            own.note_address_change(&self.config.header);
-            own.set_endpoint(found.as_ref().and_then(|f| f.instance), &self.config.header, now);
-        } else if !ended && !stopping {
-            own.record.ready = false;
-            // If the driver still knows the run, `on_exited` below counts the restart.
-            let is_gone =
-                matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) && found.is_none();
-            own.record.restarts = own.record.restarts.saturating_add(u32::from(is_gone));
-            own.record.phase = if found.is_some() { Phase::Running } else { Phase::Pending };
-            own.has_ended_unobserved = found.is_some();
-            own.well = was_ready;
+
+        let was_ready = record.ready_once || failure::was_ready_at(self.snapshot(), &record.replica, record.revision);
+        let mut own = OwnAllocation::restore(&self.view, record, found.as_ref(), was_ready, now);
+        match &found {
+            _ if ended || stopping => {}
+            Some(found) if runs => own.adopt_run(found, &self.config.header, now, wall),
+            found => own.adopt_without_run(found.is_some()),
         }
         if self.config.rebalance > 0 {
-            rebalance::begin_relief(&mut own, now);
+            own.begin_relief(now);
         }
+
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
         self.journal.touch_allocation(self.me, id);
         let event = if runs { ClaimEvent::Adopted } else { ClaimEvent::Restored };
@@ -385,15 +316,17 @@ impl Node {
         let is_published = self.has_published(&RecordId::allocation(self.me, id), |record| {
             record.allocation().is_some_and(|a| **a == own.record)
         });
-        self.owned.map.insert(id, own);
+        self.owned.insert(id, own);
         if !is_published {
-            self.stage_own(id);
+            self.owned.stage_allocation(self.me, id);
         }
         match found {
             // Clear the run even if the driver does not know its exit status yet: no later step would clear it.
             Some(_) if ended => out.push(Output::Driver(DriverCommand::Clear { alloc: id })),
-            Some(Adopted { attempt, exit: Some(exit), .. }) => self.on_exited(id, attempt, exit, now, wall, out),
-            Some(_) if stopping => self.resume_stop(id, now, out),
+            Some(Adopted { attempt, exit: Some(exit), .. }) => {
+                self.on_exited(id, RunEnd { attempt, exit, at: wall }, now, out);
+            }
+            Some(_) if stopping => self.call_owned(now, out, |owned, call| owned.resume_stop(call, id)),
             Some(_) | None => {}
         }
     }
@@ -407,7 +340,7 @@ impl Node {
         self.release_dependents(None);
         // The published header is no guide here: a different one may still be on its way to the disk.
         if has_changed && self.startup.is_adopted() {
-            self.owned.staged.insert(RecordId::header(self.me), Some(codec::encode(&self.config.header)));
+            self.owned.stage(RecordId::header(self.me), Some(codec::encode(&self.config.header)));
         }
     }
 
@@ -416,11 +349,11 @@ impl Node {
         let id = RecordId::header(self.me);
         let header: &NodeHeader = &self.config.header;
         if !self.has_published(&id, |published| published.header().is_some_and(|published| **published == *header)) {
-            self.owned.staged.insert(id, Some(codec::encode(header)));
+            self.owned.stage(id, Some(codec::encode(header)));
         }
         for (id, payload) in self.gossip.declaration() {
             if !self.has_published(&id, |published| published.payload() == Some(&payload)) {
-                self.owned.staged.insert(id, Some(payload));
+                self.owned.stage(id, Some(payload));
             }
         }
     }

@@ -4,7 +4,7 @@
 //! slice of the resulting work (see `due`). Remaining work gets an immediate deadline. A packet that changes nothing
 //! costs only the gossip processing. A health check costs only a pass over this node's allocations.
 
-pub(crate) mod allocation;
+mod allocations;
 mod autoscale;
 mod backup;
 mod changes;
@@ -17,13 +17,14 @@ mod failover;
 mod floating;
 mod jobs;
 mod journal;
-mod lease;
+mod leases;
 mod moves;
 mod network;
 pub(crate) mod nodes;
 mod notices;
 mod notify;
 mod rollouts;
+mod starts;
 mod updates;
 mod volumes;
 
@@ -60,7 +61,7 @@ use crate::event_log::Log;
 use crate::jobs::Jobs;
 use crate::jobs::cron::Crons;
 use crate::journal::Journal;
-use crate::lease::LeaseState;
+use crate::lease::{Leases, message};
 use crate::network::Network;
 use crate::nodes::health::HostHealth;
 use crate::nodes::tokens::Tokens;
@@ -102,8 +103,6 @@ pub struct Node {
     /// Set while the node stops its workloads in order to leave the cluster.
     pub(crate) leaving: Option<Leaving>,
     pub(crate) left: bool,
-    /// When to check that this node's allocation records still match its allocations.
-    pub(crate) own_check_at: Option<Instant>,
     /// When to delete the orders of nodes that have left the cluster.
     pub(crate) cleanup_at: Option<Instant>,
     pub(crate) rebalancer: Rebalancer,
@@ -116,7 +115,7 @@ pub struct Node {
     pub(crate) crons: Crons,
     pub(crate) tokens: Tokens,
     pub(crate) waves: Waves,
-    pub(crate) majority: LeaseState,
+    pub(crate) leases: Leases,
     pub(crate) merges: Merges,
     pub(crate) network: Network,
     pub(crate) health: HostHealth,
@@ -192,7 +191,7 @@ impl Node {
         view.set_header(me, Some(Arc::new(config.header.clone())));
         view.restart_network_versions();
         let startup = Startup::new(&gossip, me, now);
-        let majority = LeaseState::new(gossip.state(), me, config.horizon, now);
+        let leases = Leases::new(&gossip, me, config.horizon, now);
         let merges = Merges::load(gossip.state(), me);
         let health = HostHealth::new(&gossip, me);
         let protector = Protector::new(&view, now);
@@ -219,7 +218,6 @@ impl Node {
             failed: false,
             leaving: None,
             left: false,
-            own_check_at: None,
             cleanup_at: Some(now),
             rebalancer,
             homes: VolumeHomes::default(),
@@ -231,7 +229,7 @@ impl Node {
             crons: Crons::default(),
             tokens: Tokens::new(now),
             waves: Waves::default(),
-            majority,
+            leases,
             merges,
             network,
             health,
@@ -305,10 +303,12 @@ impl Node {
                 self.on_driver(event, now, wall, out);
             }
             Input::Host(header) => {
-                self.on_host(*header, now);
+                self.on_host(*header, now, out);
                 self.shed(now, out);
             }
-            Input::RoutePorts(id, ports) => self.set_route_ports(id, ports, now),
+            Input::RoutePorts(id, ports) => {
+                self.call_owned(now, out, |owned, call| owned.set_route_ports(call, id, ports))
+            }
             Input::Chains(verdicts) => self.view.set_chain_verdicts(verdicts),
             Input::Routes(report) => self.network.set_routes(*report),
             Input::Paths(report) => self.on_paths(*report),
@@ -415,9 +415,13 @@ impl Node {
                 self.durable = self.durable.max(Some(seq));
                 self.acks.durable(seq);
                 self.tokens.durable(seq);
-                self.on_durable_for_leases(seq, now);
+                self.call_leases(now, wall, out, |leases, call| leases.on_durable(call, seq));
                 self.failover.on_durable(seq, now);
-                self.on_claims_durable(seq, now, out);
+                let durable = self.owned.record_durable(seq);
+                self.start_arrivals(now, out);
+                for id in durable {
+                    self.call_owned(now, out, |owned, call| owned.on_durable(call, id));
+                }
             }
             GossipEvent::Stored { hlc, by } => self.acks.stored(by, hlc),
             GossipEvent::DiskStall(stall) => {
@@ -427,9 +431,12 @@ impl Node {
             }
             GossipEvent::Direct { from, bytes } => {
                 self.autoscaler.on_packet(from, &bytes, now);
-                self.on_lease_packet(from, &bytes, now, wall, out);
+                for message in message::decode_packet(&bytes) {
+                    out.cost += 1;
+                    self.call_leases(now, wall, out, |leases, call| leases.handle(call, from, message));
+                }
             }
-            GossipEvent::Synced { .. } => self.on_synced(now),
+            GossipEvent::Synced { .. } => self.on_synced(now, out),
             GossipEvent::Peer(change) => {
                 match &*change {
                     PeerChange::Removed { node } => self.on_removed(*node, now, out),
@@ -437,7 +444,7 @@ impl Node {
                     PeerChange::Admitted { .. } => {}
                 }
                 self.schedule_order_cleanup(now);
-                self.majority.schedule_check(now);
+                self.leases.schedule_check(now);
                 out.push(Output::Gossip(GossipOutput::Event(GossipEvent::Peer(change))));
             }
             GossipEvent::Notice(notice) => self.log.node(self.me, NodeEvent::GossipNotice { notice }),

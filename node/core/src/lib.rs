@@ -48,6 +48,7 @@ pub mod exposure;
 pub mod faults;
 mod forecast;
 pub mod history;
+pub mod host_ports;
 pub mod http;
 pub mod images;
 pub mod jobs;

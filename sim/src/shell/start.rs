@@ -5,13 +5,15 @@
 //! each agent starts and probes its replicas in isolation until it reports them ready. Only gossip is skipped. All
 //! hosts share one copy of the result.
 
+use dunlin_core::view::next_epoch;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dunlin_core::claims::{ports, rules};
+use dunlin_core::claims::rules;
 use dunlin_core::contract::{
     Ack, DriverCommand, DriverEvent, Input, NodeConfig, Output, Outputs, ProbeOutcome, Request, RequestId,
 };
+use dunlin_core::host_ports::choose;
 use dunlin_core::view::InForce;
 use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
@@ -280,8 +282,8 @@ impl ClaimWriter {
         let none = BTreeSet::new();
         let range = &self.config.port_range;
         let header = &self.config.header;
-        let ports = ports::choose(&current.service.spec, replica, self.node, header, range, &self.ports, &none).ok()?;
-        let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
+        let ports = choose(&current.service.spec, replica, self.node, header, range, &self.ports, &none).ok()?;
+        let epoch = next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
         let (id, mut claim) = rules::new_claim(self.node, replica, current, ports, devices, epoch, self.wall);
         claim.routed = routed_ports(&current.service.spec, header);
         self.ports.add(&replica.service, host_ports(&claim));

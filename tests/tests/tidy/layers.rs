@@ -26,6 +26,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "faults",
             "forecast",
             "history",
+            "host_ports",
             "http",
             "images",
             "jobs",

@@ -1,12 +1,36 @@
-//! Finds out whether the published ports of an allocation match the host's addresses.
+//! Restarts or holds back replicas whose published ports do not match the host's addresses.
+//!
+//! A replica with a port for other nodes is not ready while its host lacks the node's address. It restarts if it
+//! listens at a former address of the node, or on all addresses of a host that has gained a public one. Such a restart
+//! is not a failure: it counts neither for the restart policy nor for a rollout.
+//!
+//! A routed port has no binding, so it follows the host's addresses without a restart. Its replica restarts only if the
+//! node stops routing the port, and the engine has to bind it.
 
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_gossip::model::{AllocId, HealthCheck, NodeHeader, Probe, Protocol, PublishedPort, Reach, ServiceSpec};
+use dunlin_gossip::model::{
+    AllocId, HealthCheck, NodeHeader, Phase, Probe, Protocol, PublishedPort, Reach, ServiceSpec,
+};
 
-use super::{AddressState, OwnAllocation};
-use crate::contract::{AddressReport, ProbeRequest};
+use super::stop_state::Cause;
+use super::{Call, OwnAllocation, OwnAllocations, Urgency};
+use crate::contract::{AddressReport, AllocationEvent, ProbeRequest};
+
+/// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AddressState {
+    /// No problem is known.
+    Usable,
+    /// The run started while the node had another address. The next address report decides whether it must restart.
+    Changed,
+    /// The host lacks the node's address.
+    Missing,
+    /// The run is being stopped, so that the next one listens at the right addresses.
+    Restarting,
+}
 
 /// Why a run has to restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,5 +155,44 @@ impl OwnAllocation {
             let covers = |ip: IpAddr| ip == own || (ip.is_unspecified() && ip.is_ipv4() == own.is_ipv4());
             (!report.is_missing && bound().next().is_some() && !bound().any(covers)).then_some(Stale::Moved)
         })
+    }
+}
+
+impl OwnAllocations {
+    /// Checks every running replica against the host's addresses.
+    pub(crate) fn check_addresses(&mut self, call: &mut Call<'_>, report: &AddressReport) {
+        for id in self.select(|own| own.is_running() && !own.stop.is_interrupted() && own.has_ports_to_check()) {
+            self.check_address(call, id, report);
+        }
+    }
+
+    fn check_address(&mut self, call: &mut Call<'_>, id: AllocId, report: &AddressReport) {
+        let address = call.config.header.service_address;
+        let Some(own) = self.map.get_mut(&id) else { return };
+        let Some(spec) = own.spec() else { return };
+        let is_well = own.record.phase == Phase::Healthy || (spec.health.is_none() && own.uptime.due().is_none());
+        let (state, event) = match own.find_stale(id, spec, &call.config.header, report) {
+            Some(Stale::Moved) => (AddressState::Restarting, Some(AllocationEvent::AddressChanged { address })),
+            Some(Stale::Unserved) => (AddressState::Restarting, Some(AllocationEvent::PortUnserved)),
+            Some(Stale::TooOpen) => (AddressState::Restarting, Some(AllocationEvent::WildcardClosed)),
+            None if report.is_missing => (AddressState::Missing, Some(AllocationEvent::AddressLost { address })),
+            None => (AddressState::Usable, None),
+        };
+        if core::mem::replace(&mut own.address, state) == state || (own.is_paused && state != AddressState::Restarting)
+        {
+            return;
+        }
+        own.record.ready = state == AddressState::Usable && is_well;
+        own.record.detail = event.as_ref().map(ToString::to_string).unwrap_or_default();
+        if state == AddressState::Restarting {
+            own.resends = 0;
+        }
+        if let Some(event) = event {
+            call.report(&own.record.replica, event);
+        }
+        self.publish(call, id, Urgency::Now);
+        if state == AddressState::Restarting {
+            self.interrupt(call, id, Cause::Address);
+        }
     }
 }

@@ -7,10 +7,12 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::model::{ExitKind, LastExit, Phase};
+use dunlin_gossip::model::{ExitKind, LastExit};
 use dunlin_gossip::time::Wall;
 
 use super::OwnAllocation;
+use super::job::JobTimer;
+use super::stop_state::Cause;
 use crate::contract::{AllocationEvent, Exit};
 use crate::text::bytes;
 
@@ -24,7 +26,7 @@ pub(crate) const ENGINE_WAS_AWAY: &str = "the container engine was away";
 impl OwnAllocation {
     /// Why the current run ended. If this node stopped the run as unhealthy, the text says so instead of the signal.
     pub(crate) fn describe_end(&self, exit: Exit) -> String {
-        if self.killing && !self.overdue && self.record.phase == Phase::Unhealthy {
+        if self.stop.cause() == Some(Cause::Unhealthy) && self.job_timer != JobTimer::Expired {
             return format!("stopped by dunlin: {}", self.record.detail);
         }
         let how = match (exit, self.spec().map_or(0, |spec| spec.limits.memory_bytes)) {
@@ -79,8 +81,8 @@ pub(crate) fn describe_failed_checks(count: u32, last: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::allocation::host_faults::MOVE_AFTER;
     use crate::contract::AllocationEvent;
-    use crate::nodes::health::MOVE_AFTER;
 
     #[test]
     fn wait_for_the_engine_keeps_its_released_text() {

@@ -5,12 +5,13 @@
 //! replica that fits nowhere else. So it never delays, moves or restarts a replica, and never overcommits the node.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
-use dunlin_gossip::model::{Resources, ServiceKey, ServiceSpec};
+use dunlin_gossip::model::{AllocId, Resources, ServiceKey, ServiceSpec};
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_placement::{find_defaults, firm_reservation};
 
-use super::OwnAllocation;
+use super::{Call, Effect, OwnAllocation, OwnAllocations, Urgency};
 use crate::view::View;
 
 /// Usage is evaluated in spans of this length, so that the reservation does not follow every spike.
@@ -108,6 +109,41 @@ impl OwnAllocation {
         self.record.reservation = amount;
         self.record.learnt = amount.minus(&firm);
         before != (self.record.reservation, self.record.learnt)
+    }
+}
+
+impl OwnAllocations {
+    /// Handles a driver's usage sample for an allocation.
+    pub(crate) fn on_used(&mut self, call: &mut Call<'_>, id: AllocId, used: Resources) {
+        let left = call.view.nodes().get(&call.config.me).map(|known| known.room().base).unwrap_or_default();
+        let Some(own) = self.map.get_mut(&id) else { return };
+        let Some(service) = own.service.as_ref().filter(|service| is_learnable(&service.spec)) else { return };
+        if !own.is_running() || !own.learning.record_usage(used, call.now) {
+            return;
+        }
+        let before = own.record.reservation;
+        let after = limit_to_free(&service.spec, before, own.learning.target(before), left);
+        if own.reserve(after) {
+            self.publish(call, id, Urgency::Soon);
+            call.effects.push(Effect::Sweep);
+        }
+    }
+
+    /// Shrinks learnt and default reservations to their firm parts, so that a guess never makes a replica stop or
+    /// wait. Amounts that are still in use are learnt again.
+    pub(crate) fn release_learnt(&mut self, call: &mut Call<'_>) {
+        let mut given = Vec::new();
+        for (id, own) in &mut self.map {
+            let (Some(service), Some(firm)) = (own.service.as_ref(), own.firm_reservation()) else { continue };
+            let reserved = own.record.reservation;
+            let least = limit_to_free(&service.spec, reserved, firm, Resources::default());
+            if own.reserve(least) {
+                given.push(*id);
+            }
+        }
+        for id in given {
+            self.publish(call, id, Urgency::Now);
+        }
     }
 }
 

@@ -1,53 +1,89 @@
 //! This node's allocations: its claims and the workloads that run under them.
 //!
 //! An [`OwnAllocation`] is the source of truth for an allocation of this node. The view and the replicated record are
-//! copies. `engine::allocation` turns driver events and timers into transitions of the table in `state`.
+//! copies. Only the methods of [`OwnAllocations`] change one. They read a [`Call`] and add their effects to it, and
+//! `engine/allocations.rs` carries those out.
+//!
+//! | module | job |
+//! |---|---|
+//! | `state`, `stop_state` | Define the phases of an allocation, and the ways in which a run stops. |
+//! | `start`, `retry`, `adopt`, `relief` | Start a run, or take one over. |
+//! | `stop`, `linger`, `stuck`, `stray`, `shed` | Stop a run. |
+//! | `exit`, `restart`, `ending`, `job` | Decide what follows the end of a run. |
+//! | `checks`, `check_results`, `probe`, `uptime`, `first_start`, `pause` | Decide whether a run is ready. |
+//! | `address`, `routing`, `port_scan`, `peers`, `env` | Connect a run. |
+//! | `fetch`, `pull`, `learn`, `host_faults` | Follow its image, its usage and its host. |
+//! | `publish`, `refusals` | Write the records. |
+//! | `timers` | Runs the timers of all of these. |
 
-pub(crate) mod address;
-pub(crate) mod checks;
-pub(crate) mod drive;
+mod address;
+mod adopt;
+mod call;
+mod check_results;
+mod checks;
 pub(crate) mod ending;
 pub(crate) mod env;
-pub(crate) mod fetch;
+mod exit;
+mod fetch;
 pub(crate) mod first_start;
+pub(crate) mod host_faults;
+mod job;
 pub(crate) mod learn;
-mod loser;
-pub(crate) mod names;
+mod linger;
 pub(crate) mod past;
+mod pause;
 mod peers;
-pub(crate) mod port_scan;
-pub(crate) mod probe;
-pub(crate) mod publish;
-pub(crate) mod restart;
+mod port_scan;
+mod probe;
+mod publish;
+mod pull;
+mod refusals;
+mod relief;
+mod restart;
+mod retry;
 mod routing;
-pub(crate) mod state;
+mod run;
+mod shed;
+mod start;
+mod state;
+mod stop;
+mod stop_state;
 mod stray;
 mod stuck;
+mod timers;
 mod uptime;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use address::AddressState;
+pub(crate) use call::{Call, Effect, FailedRun};
 use checks::SideCheck;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
-use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DeviceHold, Phase, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot, StopPolicy,
-    VolumeName, WHOLE_DEVICE,
+    AllocId, Allocation, DeviceHold, Phase, Prefer, Refusal, ReplicaKey, Service, ServiceSpec, Slot, VolumeName,
+    WHOLE_DEVICE,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
 use dunlin_placement::{self as placement, Room};
-pub(crate) use learn::Learning;
+pub(crate) use exit::RunEnd;
+use fetch::Fetch;
+use job::JobTimer;
+use learn::Learning;
 use peers::Joined;
-pub(crate) use port_scan::PortScan;
-pub(crate) use probe::Health;
-pub(crate) use restart::{Restarts, Verdict};
+use port_scan::PortScan;
+use probe::Health;
+use publish::Urgency;
+use pull::PullReports;
+use relief::Relieves;
+use restart::Restarts;
+pub(crate) use stop::default_stop_policy;
+use stop_state::StopState;
+use stray::Stray;
 use uptime::Uptime;
 
 use crate::view::{View, held};
@@ -67,15 +103,6 @@ pub(crate) enum Durability {
     Durable,
 }
 
-/// The claim on another node that an own allocation takes over for rebalancing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Relieves {
-    pub(crate) node: NodeId,
-    pub(crate) alloc: AllocId,
-    /// The deadline by which the own allocation must be ready.
-    pub(crate) until: Instant,
-}
-
 /// One allocation of this node.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnAllocation {
@@ -90,17 +117,17 @@ pub(crate) struct OwnAllocation {
     /// The number of runs started so far.
     pub(crate) attempt: u32,
     pub(crate) start_at: Instant,
-    pub(crate) started: Instant,
-    pub(crate) uptime: Uptime,
+    started: Instant,
+    uptime: Uptime,
     /// True if this run has passed its health check, or has none.
-    pub(crate) well: bool,
+    well: bool,
     /// When this agent first saw it ready.
     pub(crate) ready_at: Option<Instant>,
     /// True if the replica was ready at this revision, on any node, before this agent claimed or adopted it.
     pub(crate) was_ready: bool,
-    pub(crate) restarts: Restarts,
-    pub(crate) health: Option<Health>,
-    pub(crate) side_check: Option<Box<SideCheck>>,
+    restarts: Restarts,
+    health: Option<Health>,
+    side_check: Option<Box<SideCheck>>,
     /// The number of mounts that were empty when this run started.
     empty_mounts: u32,
     /// True if another of its mounts had files then.
@@ -110,50 +137,38 @@ pub(crate) struct OwnAllocation {
     /// True if this run is a [first start](first_start) that is not known to be finished.
     is_first_run: bool,
     /// Set while the driver reports a pull.
-    pub(crate) pull_reports: Option<PullReports>,
+    pull_reports: Option<PullReports>,
     /// The scan that finds at which of the node's addresses the workload listens, if one is needed.
-    pub(crate) port_scan: Option<Box<PortScan>>,
+    port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
-    pub(crate) address: AddressState,
+    address: AddressState,
     /// True if an earlier agent started this run, so that its record may not match its bindings.
     is_adopted: bool,
     /// True if this run ended while no agent ran.
-    pub(crate) has_ended_unobserved: bool,
-    pub(crate) unhealthy_since: Option<Instant>,
-    /// True while it is being stopped for a restart: it stayed unhealthy, or listens at the wrong addresses.
-    pub(crate) killing: bool,
+    has_ended_unobserved: bool,
+    unhealthy_since: Option<Instant>,
+    /// Whether, why and how this node is stopping the current run.
+    pub(crate) stop: StopState,
     /// When a start first failed because the container engine was unavailable. Reset when a run begins.
-    pub(crate) engine_lost_at: Option<Instant>,
+    engine_lost_at: Option<Instant>,
     /// When to repeat an unanswered command.
     pub(crate) resend: Option<Instant>,
     pub(crate) resends: u32,
     /// The image that must arrive before this allocation is replaced by the next revision.
-    pub(crate) fetch: Option<Box<Fetch>>,
-    /// True if it is given up but keeps running for clients that still have its address cached.
-    pub(crate) lingers: bool,
-    /// True while it is being stopped for the sake of its data. It starts again whatever its restart policy says.
-    pub(crate) is_fenced: bool,
+    fetch: Option<Box<Fetch>>,
     /// True while its guard keeps it frozen for the sake of its data.
     pub(crate) is_paused: bool,
-    /// True if another node holds its lease. It is then killed without a grace period.
-    pub(crate) overtaken: bool,
-    /// True if it lost its claim right after its start. Its grace period is then at most [`SHORT_GRACE`].
-    pub(crate) has_short_grace: bool,
-    pub(crate) publish: Option<Instant>,
-    /// When the timeout of its job expires.
-    pub(crate) expires: Option<Instant>,
-    /// True if the timeout of its job expired before it finished.
-    pub(crate) overdue: bool,
-    /// True once `expires` has been put off for a report of the driver.
-    pub(crate) has_grace: bool,
+    /// When to publish a change that is not urgent.
+    publish_at: Option<Instant>,
+    job_timer: JobTimer,
     /// The exit code of its last run, if known.
     pub(crate) code: Option<i32>,
     /// Dynamic ports that turned out to be held by processes outside dunlin.
-    pub(crate) avoid: BTreeSet<u16>,
+    avoid: BTreeSet<u16>,
     /// The runs of peers that its current run has joined.
     pub(crate) joined: Joined,
     /// Its observed resource usage.
-    pub(crate) learning: Learning,
+    learning: Learning,
 }
 
 impl OwnAllocation {
@@ -184,20 +199,14 @@ impl OwnAllocation {
             is_adopted: false,
             has_ended_unobserved: false,
             unhealthy_since: None,
-            killing: false,
+            stop: StopState::None,
             engine_lost_at: None,
             resend: None,
             resends: 0,
             fetch: None,
-            lingers: false,
-            is_fenced: false,
             is_paused: false,
-            overtaken: false,
-            has_short_grace: false,
-            publish: None,
-            expires: None,
-            overdue: false,
-            has_grace: false,
+            publish_at: None,
+            job_timer: JobTimer::Unset,
             code: None,
             avoid: BTreeSet::new(),
             joined: Joined::new(),
@@ -216,25 +225,6 @@ impl OwnAllocation {
         spec.map(|spec| view.reach_of(service, spec)).unwrap_or_default()
     }
 
-    pub(crate) fn stop_policy(&self) -> StopPolicy {
-        if self.overtaken {
-            return StopPolicy { signal: "SIGKILL".into(), grace: Duration::ZERO };
-        }
-        let stop = self.spec().map_or_else(Self::default_stop, |spec| spec.stop.clone());
-        if self.has_short_grace { StopPolicy { grace: stop.grace.min(SHORT_GRACE), ..stop } } else { stop }
-    }
-
-    /// The stop policy for a workload whose service is unknown.
-    pub(crate) fn default_stop() -> StopPolicy {
-        StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(10) }
-    }
-
-    /// True while this allocation takes over the claim `alloc` of `node`, and therefore does not yield to it.
-    pub(crate) fn is_to_relieve(&self, node: NodeId, alloc: AllocId, now: Instant) -> bool {
-        let relieved = self.relieves.filter(|relieves| (relieves.node, relieves.alloc) == (node, alloc));
-        !self.record.ready_once && relieved.is_some_and(|relieves| now < relieves.until)
-    }
-
     /// True if it is a claim on this replica. Slots are compared first, because they are cheaper than names and usually
     /// differ.
     pub(crate) fn is_of(&self, replica: &ReplicaKey) -> bool {
@@ -246,6 +236,16 @@ impl OwnAllocation {
     pub(crate) fn is_bound(&self) -> bool {
         let has_data = |spec| placement::required_volumes(&self.record.replica, spec).next().is_some();
         matches!(self.record.replica.slot, Slot::Node(_)) || self.spec().is_some_and(has_data)
+    }
+
+    /// True if it may run only under the lease of its replica.
+    pub(crate) fn is_leased(&self) -> bool {
+        self.spec().is_some_and(|spec| spec.prefer == Prefer::Majority)
+    }
+
+    /// True if its workload has started, and is not given up.
+    pub(crate) const fn is_running(&self) -> bool {
+        matches!(self.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
     }
 
     /// True while its workload may be running.
@@ -264,7 +264,7 @@ impl OwnAllocation {
 
     /// When an unhealthy run is restarted. A first start never is: the next would take half-made data for complete.
     pub(crate) fn restart_due(&self) -> Option<Instant> {
-        if self.killing || self.record.is_in_first_start() {
+        if self.stop.is_interrupted() || self.record.is_in_first_start() {
             return None;
         }
         let due = self.unhealthy_since? + self.unhealthy_timeout();
@@ -274,12 +274,15 @@ impl OwnAllocation {
     /// When its next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let port_scan = self.port_scan.as_ref().map(|port_scan| port_scan.due());
-        let looks = earliest(self.health.as_ref().map(Health::due), port_scan).filter(|_| !self.killing);
-        let expires = self.expires.filter(|_| !self.overdue && !self.killing);
+        let (looks, expires) = if self.stop.is_interrupted() {
+            (None, None)
+        } else {
+            (earliest(self.health.as_ref().map(Health::due), port_scan), self.job_timer.due())
+        };
         let work = match self.record.phase {
             Phase::Pending => {
                 let start = (self.durability == Durability::Durable && self.after.is_empty()).then_some(self.start_at);
-                earliest(start, self.expires.filter(|_| !self.overdue && self.attempt > 0))
+                earliest(start, self.job_timer.due().filter(|_| self.attempt > 0))
             }
             Phase::Starting | Phase::Stopping => self.resend,
             Phase::Running | Phase::Healthy => {
@@ -289,7 +292,7 @@ impl OwnAllocation {
             Phase::Exited | Phase::Failed => None,
         };
         let pull = earliest(self.fetch_due(), self.pull_reports.map(|reports| reports.expires));
-        earliest(earliest(work, self.publish), pull)
+        earliest(earliest(work, self.publish_at), pull)
     }
 
     /// How long a replica may stay unhealthy before it is restarted.
@@ -311,15 +314,27 @@ pub(crate) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnAllocations {
     pub(crate) map: BTreeMap<AllocId, OwnAllocation>,
-    pub(crate) refusals: BTreeMap<ReplicaKey, Refusal>,
+    refusals: BTreeMap<ReplicaKey, Refusal>,
     /// The next batch. A later write to a register replaces an earlier one.
-    pub(crate) staged: BTreeMap<RecordId, Option<Vec<u8>>>,
-    pub(crate) tokens: u64,
+    staged: BTreeMap<RecordId, Option<Vec<u8>>>,
+    /// When to check that this node's records still match its allocations.
+    record_check_at: Option<Instant>,
+    /// The token of the next probe.
+    tokens: u64,
     /// Workloads that run here without a claim. Their resource needs are unknown, so nothing starts while one exists.
-    pub(crate) strays: BTreeMap<AllocId, Stray>,
+    strays: BTreeMap<AllocId, Stray>,
 }
 
 impl OwnAllocations {
+    /// Adds a new or restored claim.
+    pub(crate) fn insert(&mut self, id: AllocId, own: OwnAllocation) {
+        self.map.insert(id, own);
+    }
+
+    fn select(&self, is_selected: impl Fn(&OwnAllocation) -> bool) -> Vec<AllocId> {
+        self.map.iter().filter(|(_, own)| is_selected(own)).map(|(id, _)| *id).collect()
+    }
+
     /// The total reservation of all allocations that may be running.
     pub(crate) fn running(&self) -> Room {
         let running = self.map.values().filter(|own| own.may_run()).skip(usize::from(planted(Bug::RoomOffByOne)));
@@ -354,50 +369,4 @@ impl OwnAllocations {
         let strays = self.strays.values().map(|stray| stray.again);
         self.map.values().filter_map(OwnAllocation::deadline).chain(strays).min()
     }
-}
-
-/// The longest grace period of a container that has nothing to save. A guess.
-const SHORT_GRACE: Duration = Duration::from_secs(1);
-
-/// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum AddressState {
-    /// No problem is known.
-    Usable,
-    /// The run started while the node had another address. The next address report decides whether it must restart.
-    Changed,
-    /// The host lacks the node's address.
-    Missing,
-    /// The run is being stopped, so that the next one listens at the right addresses.
-    Restarting,
-}
-
-/// A workload that runs here without a claim and was sent a stop.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Stray {
-    /// When to repeat the stop.
-    pub(crate) again: Instant,
-    /// True if it has survived an earlier stop. It may never exit.
-    pub(crate) stays: bool,
-}
-
-/// The times of the driver's reports on a pull.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PullReports {
-    pub(crate) published_at: Instant,
-    /// When the pull counts as over without another report.
-    pub(crate) expires: Instant,
-}
-
-/// The fetch of an image that must finish before an own allocation is replaced.
-#[derive(Clone, Debug)]
-pub(crate) struct Fetch {
-    /// The revision and the rollout attempt. A new attempt does not inherit the backoff of an earlier one.
-    pub(crate) of: (RevisionId, Option<Hlc>),
-    pub(crate) image: String,
-    pub(crate) is_here: bool,
-    /// The number of requests since the driver last replied.
-    pub(crate) requests: u32,
-    /// When this state expires. The image is then requested again if it is still needed.
-    pub(crate) until: Option<Instant>,
 }

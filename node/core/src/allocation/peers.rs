@@ -29,7 +29,7 @@ impl OwnAllocation {
     /// True if another container can start using this part of the allocation now.
     fn offers(&self, shared: SharedPart) -> bool {
         match (self.record.phase, shared) {
-            (Phase::Running | Phase::Healthy | Phase::Unhealthy, SharedPart::Namespace) => !self.killing,
+            (Phase::Running | Phase::Healthy | Phase::Unhealthy, SharedPart::Namespace) => !self.stop.is_interrupted(),
             (Phase::Running | Phase::Healthy | Phase::Unhealthy, SharedPart::Volumes) => true,
             // The container of the last run keeps the volumes until the next run takes them over.
             (Phase::Pending | Phase::Exited | Phase::Failed, SharedPart::Volumes) => self.record.endpoint.is_some(),

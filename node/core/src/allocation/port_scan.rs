@@ -14,10 +14,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_gossip::model::{Endpoint, NodeHeader, Protocol, PublishedPort, Reach};
+use dunlin_gossip::model::{AllocId, Endpoint, NodeHeader, Probe, Protocol, PublishedPort, Reach};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::OwnAllocation;
+use super::{Call, OwnAllocation, OwnAllocations, Urgency};
+use crate::contract::{DriverCommand, ProbeRequest};
 
 /// The first pause between two scans. It doubles with each scan.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -172,6 +173,45 @@ impl OwnAllocation {
             }
         }
         self.record.endpoint = Some(Endpoint { instance, node, ports });
+    }
+}
+
+impl OwnAllocations {
+    pub(super) fn on_port_result(&mut self, call: &mut Call<'_>, id: AllocId, token: u64, accepts: bool) {
+        let Some(own) = self.map.get_mut(&id) else { return };
+        let seen = own.port_scan.as_mut().and_then(|port_scan| port_scan.record_result(token, accepts, call.now));
+        let (Some(seen), Some(endpoint)) = (seen, own.record.endpoint.as_mut()) else { return };
+        let instance = match seen {
+            ListensAt::Both => None,
+            ListensAt::Only(at) => Some(at),
+        };
+        if endpoint.instance != instance {
+            endpoint.instance = instance;
+            let is_named = own.record.ready;
+            self.publish(call, id, Urgency::now_if(is_named));
+        }
+    }
+
+    /// Sends the next port probe of an allocation if one is due.
+    pub(super) fn send_port_probe(&mut self, call: &mut Call<'_>, id: AllocId) {
+        let token = self.map.get(&id).and_then(|own| own.port_scan.as_ref()?.overdue(call.now));
+        if let Some(token) = token {
+            self.on_port_result(call, id, token, false);
+        }
+        let Some(own) = self.map.get_mut(&id) else { return };
+        if own.stop.is_interrupted() || !own.is_running() {
+            return;
+        }
+        let token = self.tokens;
+        let Some(PortProbe { port, address }) = own.port_scan.as_mut().and_then(|it| it.begin_probe(token, call.now))
+        else {
+            return;
+        };
+        self.tokens += 1;
+        let probe = Probe::Tcp { port: port.name.clone() };
+        let ports = [port].into();
+        let trial = Box::new(ProbeRequest { probe, ports, address, is_at_container: false, timeout: PROBE_TIMEOUT });
+        call.command(DriverCommand::Probe { alloc: id, token, trial });
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A plan uses the replicated view. Admission makes the final decision from this node's actual allocations.
 
+use crate::view::next_epoch;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -14,12 +15,13 @@ use dunlin_placement::ports::routed_ports;
 use dunlin_placement::{HeldPorts, Room, device};
 
 use super::judge::has_ended;
-use super::{ports, rules};
+use super::rules;
 use crate::allocation::{Durability, OwnAllocation, first_start, learn};
-use crate::data::homes::keeps_data;
+use crate::host_ports;
 use crate::poison;
 use crate::rollout::failure;
 use crate::snapshot::Snapshot;
+use crate::view::mounts::keeps_data;
 use crate::view::{InForce, held, offered};
 
 /// A claim that this node wants to make.
@@ -74,12 +76,12 @@ impl NewClaim<'_> {
             device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(AdmitError::NoDevice)?;
         let others = cluster.owned.map.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
         let taken = HeldPorts::of(others.map(|(_, own)| &own.record));
-        let ports = ports::choose(spec, replica, me, &config.header, &config.port_range, &taken, &BTreeSet::new());
+        let ports = host_ports::choose(spec, replica, me, &config.header, &config.port_range, &taken, &BTreeSet::new());
         let ports = ports.map_err(|_| AdmitError::NoPort)?;
         // A job's claim counts only if it is stamped after the deploy, and the deploying node's clock may be ahead.
         let deployed = current.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
         let hlc = cluster.gossip.state().clock().max(Hlc::from_wall(wall)).max(deployed);
-        let epoch = rules::next_epoch(hlc, view.highest_epoch(replica));
+        let epoch = next_epoch(hlc, view.highest_epoch(replica));
         Ok(Grant { epoch, ports, devices, free: offered(&config.header).minus(&reserved).base })
     }
 

@@ -176,7 +176,7 @@ impl Scheduler {
             stop("the new revision goes to another node")
         } else if cluster.owned.should_outlast_strays(id) {
             Judgement::Keep
-        } else if cluster.owned.strays.is_empty() && affinities_allow(cluster, &own.record, current) {
+        } else if !cluster.owned.has_strays() && affinities_allow(cluster, &own.record, current) {
             Judgement::Replace(current.clone())
         } else {
             stop(CANNOT_REPLACE)

@@ -9,7 +9,7 @@
 //! | `judge`, `stand_in`, `entries` | Does an own allocation keep running? |
 //! | `round`, `plan`, `preempt` | Is it this node's turn to claim a replica that has no owner? |
 //! | `backoff` | How much longer does an overloaded node wait for the claims of others? |
-//! | `admission`, [`ports`] | Does the claim fit here, and with which ports and devices? |
+//! | `admission` | Does the claim fit here, and with which ports and devices? |
 //! | `holddown`, `isolation` | Is a node too unreliable to take over work? |
 //! | `rebalance` | Which replicas does a new node take from fuller ones? |
 //! | [`rules`] | The arithmetic that all nodes share. |
@@ -23,7 +23,6 @@ pub(crate) mod judge;
 #[cfg(test)]
 mod oracle;
 mod plan;
-pub mod ports;
 mod preempt;
 pub(crate) mod rebalance;
 pub(crate) mod round;

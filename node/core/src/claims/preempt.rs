@@ -15,7 +15,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use dunlin_placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant, find_victims};
 use dunlin_placement::{K, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix};
 
-use crate::allocation::OwnAllocation;
+use crate::allocation::default_stop_policy;
 use crate::claims::rules;
 use crate::claims::schedule::Schedule;
 use crate::snapshot::Snapshot;
@@ -89,7 +89,7 @@ fn is_overdue(cluster: Snapshot<'_>, node: NodeId, id: AllocId, wall: Wall) -> b
         return false;
     };
     let service = record.allocation().and_then(|a| cluster.view.at_revision(&a.replica.service, a.revision));
-    let grace = service.map_or_else(|| OwnAllocation::default_stop().grace, |service| service.spec.stop.grace);
+    let grace = service.map_or_else(|| default_stop_policy().grace, |service| service.spec.stop.grace);
     record.hlc().wall().plus(grace).plus(OVERDUE) < cluster.gossip.median_wall(wall)
 }
 

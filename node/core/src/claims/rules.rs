@@ -8,7 +8,6 @@
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Allocation, DeviceHold, Epoch, ExtraReservation, Phase, Prefer, PublishedPort, ReplicaKey,
@@ -57,15 +56,6 @@ pub fn wait(position: usize, step: Duration) -> Duration {
         current_step = current_step.saturating_mul(2);
     }
     total
-}
-
-/// The epoch of a new claim: `max(HLC, highest known epoch of that replica + 1)`.
-#[must_use]
-pub fn next_epoch(hlc: Hlc, known: Option<Epoch>) -> Epoch {
-    if let Some(epoch) = known.filter(|_| planted(Bug::EpochNotRaised)) {
-        return epoch;
-    }
-    Epoch(hlc.0.max(known.map_or(0, |e| e.0.saturating_add(1))))
 }
 
 /// True if the owner of `mine` must withdraw it, given a live claim `other` on the same replica and revision.

@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Home, Mount, MountSource, ReplicaKey, ServiceSpec, VolumeName};
+use dunlin_gossip::model::{AllocId, Allocation, Home, ReplicaKey, ServiceSpec, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 use dunlin_placement as placement;
@@ -305,16 +305,6 @@ pub(crate) fn release_orphans(cluster: Snapshot<'_>) -> Batch {
     let next =
         |volume: &VolumeName| all_homes(cluster, volume).into_iter().filter(|home| !is_orphan(volume, home)).min();
     orphans.map(|(volume, _)| (RecordId::volume(volume), next(volume).map(|home| codec::encode(&home)))).collect()
-}
-
-/// True if a replica can write data that survives a restart of the replica.
-pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
-    let is_kept = |mount: &Mount| match &mount.source {
-        MountSource::Host(_) => !mount.read_only,
-        MountSource::Volume(volume) => !mount.read_only && volume.name.is_some(),
-        MountSource::Memory { .. } => false,
-    };
-    spec.data(&replica.service.stack).next().is_some() || spec.workload.mounts().iter().any(is_kept)
 }
 
 /// Returns the timestamp for a home that is written now. It is capped at the cluster's median time, so that a fast

@@ -245,7 +245,7 @@ fn is_serving(view: &View, key: &ServiceKey) -> bool {
 fn has_pulling_sibling(cluster: Snapshot<'_>, key: &ServiceKey) -> bool {
     cluster.owned.map.values().any(|own| {
         let other = &own.record.replica.service;
-        let is_pulling = own.record.phase.is_live() && own.fetch.as_ref().is_some_and(|fetch| !fetch.is_here);
+        let is_pulling = own.record.phase.is_live() && own.awaits_image();
         let is_outdated = cluster.view.services().get(other).is_some_and(|it| it.revision != own.record.revision);
         other.stack == key.stack && other != key && is_pulling && is_outdated
     })

@@ -16,6 +16,7 @@ use crate::claims::holddown;
 use crate::contract::{AllocationEvent, DesiredEvent, NetworkEvent, NodeEvent, Outputs};
 use crate::data::homes;
 use crate::dns_names;
+use crate::lease::Leases;
 use crate::network::floating;
 use crate::snapshot::snapshot;
 use crate::view::headers::{header_of, is_there, zone_of};
@@ -26,11 +27,11 @@ impl Node {
         out.cost += 1;
         if id.writer() == Some(self.me) {
             self.journal.touch_record(id);
-            self.schedule_own_record_check(now);
+            self.owned.schedule_record_check(now);
             return;
         }
         if id.kind == Kind::VOTERS && *id == RecordId::voters() {
-            self.on_voter_list(now, wall);
+            self.call_leases(now, wall, out, Leases::on_voter_list);
         }
         if id.kind == Kind::NOTIFY_TARGET {
             self.notifier.on_target_changed(now);
@@ -64,7 +65,7 @@ impl Node {
                 // Its zone, its site or its version may have changed.
                 let has_zone = zone_of(&self.view, node).is_some() || self.view.default_zone(node).is_some();
                 if self.voters().voters.contains(&self.me) && has_zone {
-                    self.majority.schedule_check(now);
+                    self.leases.schedule_check(now);
                 }
                 self.log_flaps(node, flaps.unwrap_or_default(), wall);
                 self.on_faults_changed(node, &faults.unwrap_or_default(), now, out);
@@ -83,7 +84,7 @@ impl Node {
             }
             Change::Stop(service) => {
                 self.release_dependents(Some(&service));
-                self.hasten_stops(&service, now, out);
+                self.call_owned(now, out, |owned, call| owned.hasten_stops(call, &service));
             }
             Change::Sizing { service, decision, services } => {
                 self.on_sizing(&service, decision.as_deref(), &services, now)
@@ -92,7 +93,7 @@ impl Node {
             Change::Finish(replica) => self.on_finish(&replica, now),
             Change::Wave(stack, by) => self.on_wave(&stack, by),
             Change::Orders(node) => self.on_orders(node, now, out),
-            Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now),
+            Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now, out),
             Change::Move => {
                 self.protector.mark_changed();
                 self.update_gate.hasten(now);
@@ -228,7 +229,7 @@ impl Node {
             self.log.node(self.me, NodeEvent::Isolated { hold });
         }
         self.rebalancer.on_member(self.view.nodes().len(), now);
-        self.on_member_for_leases(node, state, now);
+        self.leases.on_member(node, state, now);
         self.failover.mark_changed(&self.view, now);
         if dns_names::changes_node_entry(before, state) {
             self.names.mark_node(node);
@@ -273,7 +274,7 @@ impl Node {
     }
 
     /// Applies the host's new capacity, addresses, drivers and labels.
-    pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant) {
+    pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant, out: &mut Outputs) {
         let adopted = core::mem::take(&mut self.config.header.adopted);
         let mut header = NodeHeader { adopted, ..header };
         header.rebalancing_since = self.config.header.rebalancing_since;
@@ -294,7 +295,7 @@ impl Node {
         }
         self.config.header = header;
         self.republish_header();
-        self.drop_addresses_if_outside(now);
+        self.drop_addresses_if_outside(now, out);
         self.names.mark_node(self.me);
         self.scheduler.mark_all_own(&self.owned);
         self.scheduler.sweep(now);

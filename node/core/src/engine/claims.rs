@@ -1,18 +1,17 @@
 //! Carries out the decisions of the scheduler and the rebalancer.
 
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::sync::Arc;
 
-use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{AllocId, Epoch, ReplicaKey, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
+use crate::allocation::OwnAllocations;
 use crate::claims::admission::{AdmitError, NewClaim};
 use crate::claims::holddown;
 use crate::claims::judge::{CANNOT_REPLACE, Judgement};
-use crate::claims::rebalance::{self, Check, Move, Step};
+use crate::claims::rebalance::{Check, Move, Step};
 use crate::claims::round::Conditions;
 use crate::contract::{ClaimEvent, NodeEvent, Outputs};
 use crate::data::homes::VolumeHomes;
@@ -23,7 +22,7 @@ use crate::text::node_name;
 impl Node {
     /// True if this node can start replicas, and has copied the cluster's state.
     pub(super) fn may_claim(&self, now: Instant) -> bool {
-        let can_start = !self.failed && self.leaving.is_none() && self.owned.strays.is_empty();
+        let can_start = !self.failed && self.leaving.is_none() && !self.owned.has_strays();
         can_start && self.startup.may_claim(now) && self.gossip.is_synced()
     }
 
@@ -35,19 +34,29 @@ impl Node {
         for replica in self.scheduler.begin_pass() {
             out.cost += 1;
             for id in self.snapshot().own_of(&replica) {
-                self.resume_unknown(id, now);
+                if self.call_owned(now, out, |owned, call| owned.resume_unknown(call, id)) {
+                    self.leases.resume(&self.owned, now);
+                }
                 let leaving = self.leaving.as_ref().map(Leaving::reason);
                 match self.scheduler.judge(snapshot!(self), id, leaving, now) {
                     Judgement::Keep => self.take_over_volumes(id, now, wall),
-                    Judgement::FetchImage(current) => self.fetch_image(id, &current, now, out),
-                    Judgement::Stop(why) => self.stop(id, &why, now, out),
-                    Judgement::Yield(winner) => self.yield_claim(id, winner, now, out),
+                    Judgement::FetchImage(current) => {
+                        self.call_owned(now, out, |owned, call| owned.fetch_image(call, id, &current));
+                    }
+                    Judgement::Stop(why) => self.give_up(id, &why, now, out),
+                    Judgement::Yield(winner) => {
+                        self.call_owned(now, out, |owned, call| owned.yield_claim(call, id, winner));
+                    }
                     Judgement::Replace(_) if self.update_gate.delays_stop(snapshot!(self), &replica, now, wall) => {}
                     Judgement::Replace(current) => {
-                        let next =
-                            self.claim(NewClaim { replica: &replica, current: &current, replaces: &[id] }, now, wall);
+                        let next = self.claim(
+                            NewClaim { replica: &replica, current: &current, replaces: &[id] },
+                            now,
+                            wall,
+                            out,
+                        );
                         let why = if next.is_some() { "makes way for the new revision" } else { CANNOT_REPLACE };
-                        self.stop(id, why, now, out);
+                        self.give_up(id, why, now, out);
                     }
                 }
             }
@@ -61,18 +70,21 @@ impl Node {
         if !self.scheduler.is_round_due(now) || !self.may_claim(now) {
             return;
         }
-        let conditions = Conditions { free_since: self.startup.free_since(), has_majority: self.has_majority() };
+        let conditions = Conditions {
+            free_since: self.startup.free_since(),
+            has_majority: self.leases.has_majority(self.snapshot()),
+        };
         let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
         out.cost += round.cost;
         while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
             let claim = NewClaim { replica: &attempt.replica, current: &attempt.current, replaces: &attempt.replaces };
             // The lease comes first, so that nothing is preempted for a replica that may not start.
-            let has_lease = self.acquire_lease(claim.replica, claim.current.service.spec.prefer, now);
-            let claimed = if has_lease { self.claim(claim, now, wall) } else { None };
+            let has_lease = self.leases.acquire(claim.replica, claim.current.service.spec.prefer, now);
+            let claimed = if has_lease { self.claim(claim, now, wall, out) } else { None };
             let epoch = claimed.and_then(|id| self.owned.map.get(&id)).map(|own| own.record.epoch);
             if claimed.is_some() {
                 for id in &attempt.victims {
-                    self.preempt_allocation(*id, claim.replica, now, wall, out);
+                    self.call_owned(now, out, |owned, call| owned.preempt(call, *id, claim.replica, wall));
                 }
             }
             self.scheduler.record_attempt(&mut round, &attempt, epoch);
@@ -80,17 +92,17 @@ impl Node {
     }
 
     /// Claims a replica without a plan, so also on a node that is drained or cordoned.
-    pub(super) fn claim_here(&mut self, replica: &ReplicaKey, now: Instant, wall: Wall) {
+    pub(super) fn claim_here(&mut self, replica: &ReplicaKey, now: Instant, wall: Wall, out: &mut Outputs) {
         if let Some(current) = self.view.wanted(replica).cloned()
             && self.may_claim(now)
-            && self.acquire_lease(replica, current.service.spec.prefer, now)
+            && self.leases.acquire(replica, current.service.spec.prefer, now)
         {
-            self.claim(NewClaim { replica, current: &current, replaces: &[] }, now, wall);
+            self.claim(NewClaim { replica, current: &current, replaces: &[] }, now, wall, out);
         }
     }
 
     /// Makes a claim if it fits. The replica starts once the claim is on disk.
-    fn claim(&mut self, claim: NewClaim<'_>, now: Instant, wall: Wall) -> Option<AllocId> {
+    fn claim(&mut self, claim: NewClaim<'_>, now: Instant, wall: Wall, out: &mut Outputs) -> Option<AllocId> {
         let replica = claim.replica;
         let spec = &claim.current.service.spec;
         if self.mover.bars(self.snapshot(), &replica.service, spec) {
@@ -99,11 +111,11 @@ impl Node {
         let mut admitted = claim.admit(self.snapshot(), wall);
         if matches!(admitted, Err(AdmitError::NoRoom)) {
             // Learnt reservations must not make a replica wait.
-            self.release_learnt(now);
+            self.call_owned(now, out, OwnAllocations::release_learnt);
             admitted = claim.admit(self.snapshot(), wall);
         }
         let mut grant = admitted.ok()?;
-        let epoch = self.leased_epoch(replica, spec.prefer, grant.epoch)?;
+        let epoch = self.leases.epoch_for_claim(replica, spec.prefer, grant.epoch)?;
         grant.epoch = epoch;
         let homes = VolumeHomes::plan_claim(self.snapshot(), replica, spec, wall)?;
         if !self.write_homes(homes, now, wall) {
@@ -112,8 +124,8 @@ impl Node {
         let (id, own) = claim.allocate(self.snapshot(), grant, now, wall);
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
         self.scheduler.on_allocation(&self.view, None, Some(&own.record), now);
-        self.owned.map.insert(id, own);
-        self.stage_own(id);
+        self.owned.insert(id, own);
+        self.owned.stage_allocation(self.me, id);
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.mark(&replica.service);
         }
@@ -133,7 +145,12 @@ impl Node {
         match self.rebalancer.check(snapshot!(self), may_claim, now) {
             Check::Wait => return,
             Check::Abandon(id) => {
-                return self.stop(id, "it did not come up here for this node's share, and stays where it is", now, out);
+                return self.give_up(
+                    id,
+                    "it did not come up here for this node's share, and stays where it is",
+                    now,
+                    out,
+                );
             }
             Check::Cancel => return self.announce_rebalance(None),
             Check::Announce(epoch) => self.announce_rebalance(epoch),
@@ -141,7 +158,7 @@ impl Node {
         }
         match self.rebalancer.advance(snapshot!(self), now, &mut out.cost) {
             Step::Wait => {}
-            Step::Move(next) => self.take_over(&next, now, wall),
+            Step::Move(next) => self.take_over(&next, now, wall, out),
             Step::Done => {
                 self.announce_rebalance(None);
                 self.log.node(self.me, NodeEvent::RebalanceDone);
@@ -150,22 +167,15 @@ impl Node {
     }
 
     /// Claims a replica that runs on a fuller node.
-    fn take_over(&mut self, Move { replica, current, from }: &Move, now: Instant, wall: Wall) {
-        let Some(id) = self.claim(NewClaim { replica, current, replaces: &[] }, now, wall) else { return };
+    fn take_over(&mut self, Move { replica, current, from }: &Move, now: Instant, wall: Wall, out: &mut Outputs) {
+        let Some(id) = self.claim(NewClaim { replica, current, replaces: &[] }, now, wall, out) else { return };
         let epoch = self.rebalancer.record_move(self.config.rebalance, now);
         self.announce_rebalance(epoch);
         let name = node_name(&self.view, from.node);
         let full = from.full;
         let mean = from.mean;
         let detail = format!("from {name}, for this node's share: it is {full} % full, others {mean} %");
-        if let Some(own) = self.owned.map.get_mut(&id) {
-            own.record.relieves = Some(Box::new(*from));
-            rebalance::begin_relief(own, now);
-            own.record.detail.clone_from(&detail);
-            own.record.ready_once |= planted(Bug::RelievedAtOnce);
-        }
-        self.on_own_changed(id, now, true);
-        self.log.replica(self.me, replica, ClaimEvent::Rebalanced { detail });
+        self.call_owned(now, out, |owned, call| owned.relieve(call, id, *from, detail));
     }
 
     /// Publishes in the header the epoch since which this node is rebalancing. None means that it is not rebalancing.

@@ -33,7 +33,7 @@ impl Node {
         // Some deadlines are ignored before adoption, and once the node has failed or is leaving.
         let is_ordinary = self.startup.is_adopted() && !self.failed && !self.left && self.leaving.is_none();
         // A changed own allocation marks its replica or stages a record. The last plan may have marked replicas too.
-        let is_done = !self.scheduler.has_marked() && self.owned.staged.is_empty() && !self.is_merge_due();
+        let is_done = !self.scheduler.has_marked() && !self.owned.has_staged() && !self.is_merge_due();
         let is_done = is_done && self.revise_port_openings().is_none();
         // The wall clock can jump at any time. Waves and volume homes have no deadline and are checked on every pass.
         let is_timed = !self.scheduler.draining().has_deadline() && self.waves.is_empty() && self.homes.is_settled();
@@ -53,7 +53,7 @@ impl Node {
         self.scheduler.advance_rollouts(snapshot!(self), now);
         self.update_crons(wall);
         if self.scheduler.run_timers(snapshot!(self), now, wall) {
-            self.shorten_lingering(now);
+            self.call_owned(now, out, |owned, call| owned.shorten_lingering(call));
         }
         if let Some(epoch) = self.rebalancer.follow_orders(snapshot!(self), now, wall) {
             self.announce_rebalance(Some(epoch));
@@ -69,7 +69,9 @@ impl Node {
         self.update_network(now, wall, out);
         self.update_port_openings();
         self.update_notifier(now, out);
-        self.delete_resurrected_records(now);
+        if self.startup.is_adopted() {
+            self.owned.delete_resurrected_records(self.gossip.state(), self.me, now);
+        }
         self.leave_when_empty(now, wall, out);
         self.flush_staged(now, wall);
         self.process_gossip(now, wall, out);
@@ -91,7 +93,7 @@ impl Node {
 
     fn subsystem_deadline(&self, now: Instant, wall: Wall) -> Option<Instant> {
         // Only work that this node can do now may request an immediate deadline.
-        let unpublished = !self.owned.staged.is_empty() && !self.failed && !self.left;
+        let unpublished = self.owned.has_staged() && !self.failed && !self.left;
         let work_left = (self.startup.is_adopted() && (self.scheduler.has_marked() || unpublished)).then_some(now);
         let leaving = self.leaving.as_ref().filter(|_| !self.left).map(|leaving| leaving.deadline);
         let deadlines = [
@@ -108,7 +110,7 @@ impl Node {
             self.protector.next_deadline(&self.view).filter(|_| self.may_move_data()),
             self.update_gate.next_deadline().filter(|_| self.may_move_data()),
             self.failover.next_deadline().filter(|_| self.may_move_data()),
-            self.majority.next_deadline().filter(|_| self.startup.is_adopted() && !self.left),
+            self.leases.next_deadline().filter(|_| self.startup.is_adopted() && !self.left),
             self.cleanup_at.filter(|_| !self.failed && self.leaving.is_none()),
             self.rebalancer
                 .next_deadline()
@@ -117,7 +119,7 @@ impl Node {
             self.crons.next(now, wall),
             self.network_deadline(now),
             self.notifier.next_deadline().filter(|_| self.may_notify()),
-            self.own_check_at.filter(|_| self.startup.is_adopted() && !self.failed && !self.left),
+            self.owned.record_check_at().filter(|_| self.startup.is_adopted() && !self.failed && !self.left),
             leaving,
         ];
         deadlines.into_iter().fold(None, earliest)

@@ -1,17 +1,15 @@
 //! Carries out the effects of [`Failover`](crate::data::failover::Failover), and logs the changes of its records.
 
 use alloc::boxed::Box;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{AllocId, Arming, GroupId, MovedData, Phase, Succession};
+use dunlin_gossip::model::{AllocId, Arming, GroupId, MovedData, Succession};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
-use crate::allocation::LAZY_DELAY;
-use crate::contract::{AllocationEvent, DesiredEvent, Output, Outputs};
+use crate::contract::{DesiredEvent, Output, Outputs};
+use crate::data::failover::Situation;
 use crate::data::failover::notices::list_dependent_homes;
-use crate::data::failover::{Fence, Situation};
 use crate::snapshot::snapshot;
 use crate::text::node_name;
 
@@ -20,8 +18,8 @@ macro_rules! situation {
     ($node:ident, $now:expr) => {
         $crate::data::failover::Situation {
             cluster: snapshot!($node),
-            voters: &$node.majority.list().voters,
-            tenures: $node.majority.tenures(),
+            voters: &$node.leases.list().voters,
+            tenures: $node.leases.tenures(),
             now: $now,
         }
     };
@@ -66,7 +64,7 @@ impl Node {
         else {
             return;
         };
-        self.set_wishes(&effects.wishes, now);
+        self.leases.set_wishes(&effects.wishes, now);
         // The next update repeats a record whose write is refused.
         if !effects.batch.is_empty()
             && let Ok((_, seq)) = self.gossip.write_internal(now, wall, effects.batch, &mut self.gossip_out)
@@ -74,7 +72,7 @@ impl Node {
             self.failover.record_write(seq);
         }
         for (to, message) in effects.messages {
-            self.majority.send(to, message);
+            self.leases.send(to, message);
         }
         for command in effects.copy_commands {
             out.push(Output::Copy(Box::new(command)));
@@ -86,10 +84,10 @@ impl Node {
             self.extend_lease(id, now, out);
         }
         for fence in effects.fences {
-            self.fence(&fence, now, out);
+            self.call_owned(now, out, |owned, call| owned.fence(call, fence.alloc, fence.is_overtaken));
         }
         for id in effects.stops {
-            self.stop_at_once(id, "its host shuts down", now, out);
+            self.call_owned(now, out, |owned, call| owned.give_up_at_once(call, id, "its host shuts down"));
         }
         for (group, why) in effects.unguarded {
             self.protector.on_unguarded(group, &why, now);
@@ -100,53 +98,22 @@ impl Node {
         if effects.allows_starts {
             self.start_arrivals(now, out);
             for id in self.owned.map.keys().copied().collect::<Vec<AllocId>>() {
-                self.hasten_start(id, now, out);
+                self.call_owned(now, out, |owned, call| owned.hasten_start(call, id));
             }
         }
     }
 
-    /// Stops a run, and keeps its claim. A node that is cordoned could not claim the replica again.
-    fn fence(&mut self, fence: &Fence, now: Instant, out: &mut Outputs) {
-        let Some(own) = self.owned.map.get_mut(&fence.alloc) else { return };
-        let is_newly_overtaken = fence.is_overtaken && !own.overtaken;
-        own.overtaken |= fence.is_overtaken;
-        if own.record.phase != Phase::Stopping && !own.is_fenced {
-            own.is_fenced = true;
-            own.killing = true;
-            own.resends = 0;
-            own.record.ready = false;
-            own.record.detail = AllocationEvent::Fenced.to_string();
-            self.log.replica(self.me, &own.record.replica, AllocationEvent::Fenced);
-            self.on_own_changed(fence.alloc, now, true);
-        } else if !is_newly_overtaken {
-            return;
-        }
-        self.send_stop(fence.alloc, now, out);
-    }
-
-    /// Tries a waiting allocation now, instead of within a second. A longer restart delay stays.
-    pub(super) fn hasten_start(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.record.phase == Phase::Pending && own.start_at <= now + LAZY_DELAY {
-            own.start_at = now;
-            self.try_start(id, now, out);
-        }
-    }
-
     pub(super) fn on_succession(&mut self, id: GroupId, before: Option<&Succession>, now: Instant) {
-        self.majority.on_succession(id, now);
+        self.leases.on_succession(&self.view, id, now);
         let after = self.view.successions().get(&id);
         let is_own = |record: &Succession| {
             record.home == self.me || record.standby() == Some(self.me) || self.gossip.roster().is_removed(record.home)
         };
-        if before.into_iter().chain(after).any(is_own) || self.majority.tenures().contains_key(&id) {
+        if before.into_iter().chain(after).any(is_own) || self.leases.tenures().contains_key(&id) {
             self.failover.mark_changed(&self.view, now);
         }
 
-        let Some(record) = after else {
-            self.majority.saved_terms.remove(&id);
-            return;
-        };
+        let Some(record) = after else { return };
         let names = |data: &MovedData| data.keys().cloned().collect();
         let event = match (before, record.state) {
             (Some(before), _) if before.takeovers != record.takeovers && before.home != record.home => {

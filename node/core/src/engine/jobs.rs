@@ -1,7 +1,6 @@
 //! Records that an own slot of a job has finished, and opens the next slots.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
@@ -14,8 +13,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use super::Node;
 use crate::allocation::OwnAllocation;
-use crate::allocation::state::Trigger;
-use crate::contract::{AllocationEvent, DesiredEvent, Outputs};
+use crate::contract::{AllocationEvent, DesiredEvent};
 use crate::jobs::SWEEP_DELAY;
 use crate::snapshot::Batch;
 
@@ -23,8 +21,6 @@ use crate::snapshot::Batch;
 const SLICE: usize = 128;
 /// The delay before a refused write is retried, and between two batches of deletions.
 const RETRY: Duration = Duration::from_secs(1);
-/// The time that a driver gets to report an exit, once the agent finds that a job's timeout has passed.
-const EXIT_REPORT_TIME: Duration = Duration::from_millis(250);
 /// The shortest and longest pause between a finish and the next slot's turn. The pause lets all nodes learn that the
 /// claim has ended. Before that, nodes would plan the next slot differently, and several would start it.
 const OPENING_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -80,34 +76,6 @@ impl Node {
             let opened = (last.saturating_sub(job.parallelism) + 1..=last).map(Slot::Number);
             let opened = opened.map(|slot| ReplicaKey { service: service.clone(), slot });
             opened.for_each(|replica| self.scheduler.mark(replica));
-        }
-    }
-
-    /// Fails an own slot of a job whose timeout has expired. The timeout counts from the first start on this node.
-    pub(crate) fn enforce_job_timeout(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.overdue || own.killing || own.expires.is_none_or(|at| at > now) {
-            return;
-        }
-        match own.record.phase {
-            // The job may have ended in time while the agent stalled. That report is still on its way.
-            Phase::Running | Phase::Healthy | Phase::Unhealthy if !own.has_grace => {
-                own.has_grace = true;
-                own.expires = Some(now + EXIT_REPORT_TIME);
-            }
-            Phase::Running | Phase::Healthy | Phase::Unhealthy => {
-                own.overdue = true;
-                own.killing = true;
-                self.send_stop(id, now, out);
-            }
-            Phase::Pending if own.attempt > 0 => {
-                own.overdue = true;
-                own.record.detail = format!("{}{}", own.timeout_prefix(), own.record.detail);
-                own.step(Trigger::ExitFailed);
-                self.on_own_changed(id, now, true);
-                self.jobs.schedule_check(now);
-            }
-            Phase::Pending | Phase::Starting | Phase::Stopping | Phase::Exited | Phase::Failed => {}
         }
     }
 

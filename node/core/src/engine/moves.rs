@@ -37,7 +37,7 @@ impl Node {
     /// Gives the next services their turn, after one whose data has just arrived may have started or become ready.
     pub(super) fn start_arrivals(&mut self, now: Instant, out: &mut Outputs) {
         for id in self.mover.arrivals.list_waiting(self.snapshot()) {
-            self.hasten_start(id, now, out);
+            self.call_owned(now, out, |owned, call| owned.hasten_start(call, id));
         }
     }
 
@@ -55,13 +55,13 @@ impl Node {
         }
         for (id, why) in effects.stops {
             // No other replica could take its clients, so waiting for their cached names would only delay the move.
-            self.stop_at_once(id, &why, now, out);
+            self.call_owned(now, out, |owned, call| owned.give_up_at_once(call, id, &why));
         }
         for service in &effects.arrived {
             self.scheduler.mark_service(snapshot!(self), service);
         }
         for replica in effects.restarts {
-            self.claim_here(&replica, now, wall);
+            self.claim_here(&replica, now, wall, out);
         }
         for (id, batch) in effects.writes {
             if let Ok((_, seq)) = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out) {

@@ -115,7 +115,7 @@ impl Node {
         };
         let effects = self.network.update(&context, &containers);
         self.apply_network_effects(effects, now, wall, out);
-        self.follow_network_peers(now);
+        self.follow_network_peers(now, out);
         self.republish_subnets();
     }
 
@@ -158,7 +158,9 @@ impl Node {
     fn apply_network_effects(&mut self, effects: Vec<Effect>, now: Instant, wall: Wall, out: &mut Outputs) {
         for effect in effects {
             match effect {
-                Effect::SetAddress { alloc, address } => self.set_address(alloc, address, now),
+                Effect::SetAddress { alloc, address } => {
+                    self.call_owned(now, out, |owned, call| owned.set_address(call, alloc, address))
+                }
                 Effect::Attach { alloc, attempt, address } => {
                     out.push(Output::Driver(DriverCommand::Attach { alloc, attempt, address }));
                 }
@@ -175,15 +177,8 @@ impl Node {
         }
     }
 
-    fn set_address(&mut self, id: AllocId, address: Option<Ipv4Addr>, now: Instant) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if core::mem::replace(&mut own.record.address, address) != address {
-            self.on_own_changed(id, now, true);
-        }
-    }
-
     /// Gives each running container in a peer's network namespace the address of that peer.
-    fn follow_network_peers(&mut self, now: Instant) {
+    fn follow_network_peers(&mut self, now: Instant, out: &mut Outputs) {
         let differs = |(id, own): (&AllocId, &OwnAllocation)| {
             let Some(Namespace::OfPeer(peer)) = own.namespace().filter(|_| own.may_run()) else { return None };
             let address = self.owned.namespace_owner(own, peer)?.record.address;
@@ -191,13 +186,13 @@ impl Node {
         };
         let changes: Vec<(AllocId, Option<Ipv4Addr>)> = self.owned.map.iter().filter_map(differs).collect();
         for (id, address) in changes {
-            self.set_address(id, address, now);
+            self.call_owned(now, out, |owned, call| owned.set_address(call, id, address));
         }
     }
 
     /// Assigns an address to an allocation that is about to start. Returns false if the allocation must wait for an
     /// address.
-    pub(crate) fn assign_address(&mut self, id: AllocId, now: Instant) -> bool {
+    pub(crate) fn assign_address(&mut self, id: AllocId, now: Instant, out: &mut Outputs) -> bool {
         let Some(own) = self.owned.map.get(&id) else { return false };
         let placement = match own.namespace() {
             Some(Namespace::Own) => self.network.place(&self.view, own.record.address, now),
@@ -207,16 +202,16 @@ impl Node {
             }
             Some(Namespace::Host | Namespace::Unreachable) | None => Placement::Outside,
         };
-        match placement {
-            Placement::At(address) => self.set_address(id, Some(address), now),
-            Placement::Outside => self.set_address(id, None, now),
+        let address = match placement {
+            Placement::At(address) => Some(address),
+            Placement::Outside => None,
             Placement::Later => {
-                if let Some(own) = self.owned.map.get_mut(&id) {
-                    own.start_at = now + START_RETRY;
-                }
+                self.owned.postpone_start(id, now + START_RETRY);
+                return false;
             }
-        }
-        placement != Placement::Later
+        };
+        self.call_owned(now, out, |owned, call| owned.set_address(call, id, address));
+        true
     }
 
     /// Corrects the addresses in the previous boot's claims to match the containers that the driver has found.
@@ -250,11 +245,11 @@ impl Node {
     }
 
     /// Removes the addresses from this node's records if it no longer takes part in the network.
-    pub(crate) fn drop_addresses_if_outside(&mut self, now: Instant) {
+    pub(crate) fn drop_addresses_if_outside(&mut self, now: Instant, out: &mut Outputs) {
         if self.config.header.network.is_none() {
             let all: Vec<AllocId> = self.owned.map.keys().copied().collect();
             for id in all {
-                self.set_address(id, None, now);
+                self.call_owned(now, out, |owned, call| owned.set_address(call, id, None));
             }
         }
     }

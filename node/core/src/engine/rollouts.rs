@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::engine::WriteError;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Outcome, ReplicaKey, RevisionId, ServiceKey, StackName, Verdict};
+use dunlin_gossip::model::{Outcome, ReplicaKey, RevisionId, ServiceKey, StackName, Verdict};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
@@ -42,15 +42,6 @@ impl Node {
         }
     }
 
-    /// Counts a crash, failed check or failed start against the revision, if the allocation is still monitored and
-    /// its host has no fault.
-    pub(crate) fn count_rollout_failure(&mut self, id: AllocId, why: &str, now: Instant, wall: Wall) {
-        let Some(own) = self.owned.map.get(&id).filter(|_| self.fault_of_own(id).is_none()) else { return };
-        if failure::is_monitored(self.snapshot(), self.scheduler.turns(), own, now, wall) {
-            self.fail_rollout(own.record.replica.clone(), own.record.revision, why, now, wall);
-        }
-    }
-
     /// Records that a replica has failed at a revision, if a rollout targets that revision.
     pub(crate) fn fail_rollout(
         &mut self,
@@ -85,7 +76,7 @@ impl Node {
             return;
         }
         for stack in self.waves.forget_ended(snapshot!(self)) {
-            self.owned.staged.insert(RecordId::verdict(self.me, &stack), None);
+            self.owned.stage(RecordId::verdict(self.me, &stack), None);
         }
         for (stack, wave) in own_waves(self.snapshot()) {
             if let Some(verdict) = self.waves.judge(snapshot!(self), &stack, &wave, now) {
@@ -107,7 +98,7 @@ impl Node {
     }
 
     pub(super) fn publish_verdict(&mut self, stack: &StackName, verdict: Verdict) {
-        self.owned.staged.insert(RecordId::verdict(self.me, stack), Some(codec::encode(&verdict)));
+        self.owned.stage(RecordId::verdict(self.me, stack), Some(codec::encode(&verdict)));
         self.log.node(self.me, DesiredEvent::WaveReported { stack: stack.clone(), outcome: verdict.outcome });
     }
 

@@ -45,7 +45,7 @@ impl Node {
             self.scheduler.mark(replica);
         }
         for id in effects.released {
-            self.hasten_start(id, now, out);
+            self.call_owned(now, out, |owned, call| owned.hasten_start(call, id));
         }
     }
 }

@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Handles a changed home. `had_data` is true if the previous home had data.
-    pub(super) fn on_volume(&mut self, volume: &VolumeName, had_data: bool, now: Instant) {
+    pub(super) fn on_volume(&mut self, volume: &VolumeName, had_data: bool, now: Instant, out: &mut Outputs) {
         self.log_home(volume);
         if self.view.volumes().get(volume).is_some_and(|home| homes::may_have_orphaned(&self.view, home.node)) {
             self.schedule_order_cleanup(now);
@@ -115,7 +115,9 @@ impl Node {
         if had_data {
             // Replicas that failed to start without that data may start now. Removed implicit data has no known users.
             let users: BTreeSet<ServiceKey> = self.view.services_mounting(volume).cloned().collect();
-            self.lift_failed_starts(now, |replica, _| users.is_empty() || users.contains(&replica.service));
+            self.call_owned(now, out, |owned, call| {
+                owned.lift_failed_starts(call, |replica, _| users.is_empty() || users.contains(&replica.service));
+            });
         }
         self.follow_homes(now);
         if !self.view.volumes().contains_key(volume) {

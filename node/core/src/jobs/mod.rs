@@ -13,14 +13,11 @@ pub mod cron;
 pub mod one_off;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::String;
 
-use dunlin_gossip::model::{AllocId, Job, ServiceKey};
+use dunlin_gossip::model::{AllocId, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant};
 
-use crate::allocation::{OwnAllocation, Verdict, earliest};
-use crate::contract::Exit;
+use crate::allocation::earliest;
 
 /// The delay before a sweep for obsolete (void) finish records, and their minimum age for deletion. The record that
 /// makes them obsolete may reach other nodes later than this one.
@@ -54,46 +51,5 @@ impl Jobs {
 
     pub(crate) fn next(&self) -> Option<Instant> {
         earliest(earliest(self.check_at, self.sweep_at), self.opening.values().min().copied())
-    }
-}
-
-impl OwnAllocation {
-    /// The job that this allocation runs.
-    pub(crate) fn job(&self) -> Option<&Job> {
-        self.service.as_ref()?.mode.job()
-    }
-
-    /// Adjusts the restart verdict for a job: the slot has succeeded, is retried, or has failed permanently.
-    pub(crate) fn job_verdict(&mut self, verdict: Verdict, exit: Exit) -> Verdict {
-        let Some(job) = self.job() else { return verdict };
-        let limit = job.backoff_limit;
-        match exit {
-            Exit::Code(code) => self.code = Some(code),
-            // Shells report a signal as 128 plus its number.
-            Exit::Signal(signal) => self.code = Some(signal.saturating_add(128)),
-            Exit::OutOfMemory => self.code = Some(128 + 9),
-            Exit::Lost => {}
-        }
-        match verdict {
-            _ if exit.is_success() => Verdict::Final(true),
-            Verdict::Restart(_) if self.overdue || self.record.restarts >= limit => Verdict::Final(false),
-            // Fail the slot instead of moving it: the job would do no better on another node.
-            Verdict::Exhausted => Verdict::Final(false),
-            Verdict::Restart(_) | Verdict::Final(_) => verdict,
-        }
-    }
-
-    /// The prefix for the exit description of a run that timed out. Empty otherwise.
-    pub(crate) fn timeout_prefix(&self) -> String {
-        let limit = self.job().and_then(|job| job.timeout).filter(|_| self.overdue);
-        limit.map_or_else(String::new, |limit| format!("not done within {} s: ", limit.as_secs()))
-    }
-
-    /// Starts the job's timeout, unless it is already running. `spent` is zero for a new run, and the time since the
-    /// claim for an adopted one.
-    pub(crate) fn start_job_timer(&mut self, now: Instant, spent: Duration) {
-        if let Some(timeout) = self.job().and_then(|job| job.timeout) {
-            self.expires.get_or_insert_with(|| now + timeout.saturating_sub(spent));
-        }
     }
 }

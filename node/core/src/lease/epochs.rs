@@ -18,12 +18,12 @@ use crate::allocation::OwnAllocation;
 
 /// The highest epoch that a voter may grant, and the grants that wait for a higher limit to reach its disk.
 #[derive(Clone, Debug)]
-pub(crate) struct EpochLimit {
-    pub(crate) on_disk: Epoch,
+pub(super) struct EpochLimit {
+    pub(super) on_disk: Epoch,
     /// The limit that is being written, and its persist request once it has one.
-    pub(crate) writing: Option<(Epoch, Option<PersistSeq>)>,
+    pub(super) writing: Option<(Epoch, Option<PersistSeq>)>,
     /// The last request for each lease that exceeded the limit.
-    pub(crate) waiting: BTreeMap<Key, (Ballot, Epoch)>,
+    pub(super) waiting: BTreeMap<Key, (Ballot, Epoch)>,
 }
 
 impl EpochLimit {
@@ -33,7 +33,7 @@ impl EpochLimit {
     }
 
     /// The limit that a new boot has to publish again, if this node has ever granted an epoch.
-    pub(crate) fn to_republish(&self) -> Option<Epoch> {
+    pub(super) fn to_republish(&self) -> Option<Epoch> {
         Some(self.on_disk).filter(|limit| *limit != Epoch::default())
     }
 
@@ -45,17 +45,17 @@ impl EpochLimit {
 }
 
 /// The highest limit that any voter, past or present, has published.
-pub(crate) fn highest_limit(state: &State) -> u64 {
+pub(super) fn highest_limit(state: &State) -> u64 {
     let limits = state.of_kind(Kind::EPOCH_LIMIT).filter_map(|(_, record)| record.read_as::<Epoch>());
     limits.max().filter(|_| !planted(Bug::GrantedEpochsForgotten)).unwrap_or_default().0
 }
 
 /// True if another node may have run the replica with a higher epoch since this allocation got its own.
-pub(crate) fn is_outdated(own: &OwnAllocation, lease: &Lease) -> bool {
+pub(super) fn is_outdated(own: &OwnAllocation, lease: &Lease) -> bool {
     own.record.epoch.0 <= lease.known() && !planted(Bug::OldEpochRestarted)
 }
 
 /// True if an allocation may start with its epoch.
-pub(crate) fn is_granted(own: &OwnAllocation, lease: &Lease) -> bool {
+pub(super) fn is_granted(own: &OwnAllocation, lease: &Lease) -> bool {
     !is_outdated(own, lease) && own.record.epoch.0 <= lease.bound()
 }

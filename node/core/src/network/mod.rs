@@ -5,6 +5,7 @@
 //! writes network records only on request.
 
 pub mod cluster_ports;
+pub(crate) mod container_names;
 pub(crate) mod floating;
 pub(crate) mod ingress;
 pub(crate) mod map;

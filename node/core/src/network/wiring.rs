@@ -3,7 +3,7 @@
 use core::net::Ipv4Addr;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, NodeHeader, Phase};
+use dunlin_gossip::model::{Allocation, NodeHeader};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -39,7 +39,7 @@ impl OwnAllocation {
 
     pub(crate) fn container(&self) -> Container {
         let Allocation { phase, address, .. } = self.record;
-        let runs = matches!(phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) && !self.killing;
+        let runs = self.is_running() && !self.stop.is_interrupted();
         Container {
             attempt: self.attempt,
             phase,

@@ -11,17 +11,14 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::DiskStall;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, DriverKind, HostFault, HostFaults, NodeHeader, RestartCondition, VolumeName};
-use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::model::{AllocId, DriverKind, HostFault, HostFaults, NodeHeader, RestartCondition};
+use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
+use crate::allocation::host_faults::MOVE_AFTER;
 use crate::allocation::{OwnAllocation, OwnAllocations};
 use crate::contract::HostReport;
 use crate::view::View;
-
-/// How long replicas wait for their host to recover. A guess: an engine needs 10 s to stop containers that ignore the
-/// signal, and a few seconds to start.
-pub(crate) const MOVE_AFTER: Duration = Duration::from_secs(30);
 
 /// Tracks the faults of this node's host.
 #[derive(Debug, Default)]
@@ -105,12 +102,5 @@ impl HostHealth {
 /// True if a successor may start beside an allocation: it has no data here, and its policy allows a second run.
 fn may_leave(view: &View, own: &OwnAllocation) -> bool {
     let may_restart = own.spec().is_some_and(|spec| spec.restart.condition != RestartCondition::None);
-    may_restart && own.is_movable() && written_volumes(view, own).is_empty()
-}
-
-/// The unnamed volumes and shipped files on this node that an allocation mounts, and that containers have written to.
-pub(crate) fn written_volumes<'a>(view: &'a View, own: &'a OwnAllocation) -> Vec<&'a VolumeName> {
-    let owners = own.spec().map(|spec| view.owners_of(&own.record.replica, spec)).unwrap_or_default();
-    let data = owners.into_iter().filter_map(|owner| view.current_data(owner));
-    data.filter(|(_, home)| home.node == view.me()).map(|(volume, _)| volume).collect()
+    may_restart && own.is_movable() && own.written_volumes(view).is_empty()
 }

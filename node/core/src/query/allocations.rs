@@ -96,8 +96,9 @@ pub(super) fn waiting_replicas<'a>(
     forecast::keep_old_revisions(node.view(), &mut open, |_| true);
     let obstacles = all_reasons(node, &open);
     let waiting = open.into_iter().zip(obstacles).map(|((replica, current), obstacle)| {
-        let reason =
-            obstacle.or_else(|| node.lease_wait_reason(&replica)).unwrap_or_else(|| claimable_reason(node, &replica));
+        let reason = obstacle
+            .or_else(|| node.leases.wait_reason(node.view(), &replica))
+            .unwrap_or_else(|| claimable_reason(node, &replica));
         Waiting { replica, current, reason }
     });
     waiting.collect()

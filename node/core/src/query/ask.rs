@@ -186,7 +186,7 @@ pub fn explain_at(node: &Node, text: &str) -> Result<Explained, Rejection> {
     let mut found = explain(node.view(), text)?;
     let (_, current) = named(node.view(), text)?;
     if found.on.is_empty() && found.waits.is_none() && current.service.spec.prefer == Prefer::Majority {
-        found.waits = node.majority_wait_reason().map(|why| alloc::format!("waits: {why}"));
+        found.waits = node.leases.majority_wait_reason(node.snapshot()).map(|why| alloc::format!("waits: {why}"));
     }
     Ok(found)
 }

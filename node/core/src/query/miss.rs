@@ -180,7 +180,7 @@ fn find_obstacles<T: Clone>(
     let mut all = Vec::with_capacity(open.len());
     for (waiting, current) in forecast::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
-        let silence = || if needs_majority { node.majority_wait_reason() } else { None };
+        let silence = || if needs_majority { node.leases.majority_wait_reason(node.snapshot()) } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
         let look = || tally_misfits(&mut ledger, view, &candidates, waiting, current.revision).map(describe);
         let misfits = || told.of(waiting.replica, current.revision, look).map(Obstacle::NoNodeFits);

@@ -290,8 +290,8 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
         waves: node.view().waves().map(|(stack, _)| wave_text(node, stack)).collect(),
         voters: node.voters().voters.iter().map(|id| node_name(node.view(), *id)).collect(),
         voters_version: node.voters().version,
-        voters_trouble: node.majority_wait_reason().map(|why| why.to_string()),
-        leases: node.describe_leases(now),
+        voters_trouble: node.leases.majority_wait_reason(node.snapshot()).map(|why| why.to_string()),
+        leases: node.leases.describe(node.view(), now),
         counts: node.counts(),
     }
 }

@@ -137,8 +137,9 @@ impl Node {
             }
             Request::CreateToken(token) => self.write(bare, tokens::create(&token)?, DEFAULT_ACK, now, wall),
             Request::RemoveTokens(tokens) => self.write(bare, self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
+            Request::NewVoters { .. } if !self.has_come_up() => Err(AgentRejection::Starting.into()),
             Request::NewVoters { lost_are_off } => {
-                self.write(bare, self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
+                self.write(bare, self.leases.plan_reset(self.snapshot(), lost_are_off, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::CheckToken { id, secret_hash, node } => self.answer_token_check(id, &secret_hash, node, wall),
             Request::Admit(entry) => self.admit(id, &entry, now, wall),
@@ -376,7 +377,7 @@ impl Node {
         lease::admit::check(stack, services)?;
         validate::naming(stack, services)?;
         validate::order(stack, services, |_| true)?;
-        warnings.extend(self.voters_warning(services));
+        warnings.extend(self.leases.warn_of_voters(self.snapshot(), services));
         warnings.extend(removals.into_iter().chain(idle));
         let stamp = self.snapshot().stamp(wall);
         let services = &self.begin_jobs(stack, &self.rollout_editor().keep_restart_times(stack, services), stamp);

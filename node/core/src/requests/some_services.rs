@@ -110,7 +110,7 @@ impl Node {
         let has_dependencies =
             |service: &Service| service.spec.depends_on.iter().all(|it| all.contains_key(&it.service));
         validate::order(stack, &all, |name| services.get(name).is_some_and(has_dependencies))?;
-        warnings.extend(self.voters_warning(&services));
+        warnings.extend(self.leases.warn_of_voters(self.snapshot(), &services));
         warnings.extend(idle);
 
         let stamp = self.snapshot().stamp(wall);

@@ -16,7 +16,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::turns::{self, Turns};
-use crate::allocation::OwnAllocation;
+use crate::allocation::FailedRun;
 use crate::autoscale::Scaled;
 use crate::snapshot::Snapshot;
 
@@ -26,15 +26,9 @@ use crate::snapshot::Snapshot;
 const MONITOR_MARGIN: Duration = Duration::from_secs(300);
 
 /// True if a crash, failed check or failed start of an allocation counts against its revision now.
-pub(crate) fn is_monitored(
-    cluster: Snapshot<'_>,
-    turns: &Turns,
-    own: &OwnAllocation,
-    now: Instant,
-    wall: Wall,
-) -> bool {
-    let replica = &own.record.replica;
-    let revision = own.record.revision;
+pub(crate) fn is_monitored(cluster: Snapshot<'_>, turns: &Turns, run: &FailedRun, now: Instant) -> bool {
+    let replica = &run.replica;
+    let revision = run.revision;
     let Some((_, rollout)) = cluster.view.rollout(&replica.service) else { return false };
     // A failed start at a peak must not roll back a deploy that has long finished.
     if Scaled::find(cluster.view, &replica.service).is_some_and(|it| it.has_added(replica.slot, rollout.attempt.wall()))
@@ -43,9 +37,9 @@ pub(crate) fn is_monitored(
     }
     let policy = cluster.view.update_policy(&replica.service);
     let doubted_until = rollout.attempt.wall().plus(policy.monitor).plus(MONITOR_MARGIN);
-    let has_passed = own.was_ready && cluster.gossip.median_wall(wall) > doubted_until;
-    let is_recent = !has_passed && own.ready_at.map_or(!own.was_ready, |at| now.since(at) <= policy.monitor);
-    let is_new = || is_recent || own.record.awaits_image_check;
+    let has_passed = run.was_ready && cluster.gossip.median_wall(run.at) > doubted_until;
+    let is_recent = !has_passed && run.ready_at.map_or(!run.was_ready, |at| now.since(at) <= policy.monitor);
+    let is_new = || is_recent || run.awaits_image_check;
     turns::is_on_trial(cluster.view, replica, revision).unwrap_or_else(is_new) && !turns.is_newer(replica, revision)
 }
 

@@ -273,7 +273,7 @@ fn is_poisoned(view: &View, stack: &StackName) -> bool {
 
 /// True if this node has refused a replica of a stack at the wanted revision.
 fn has_refused(cluster: Snapshot<'_>, stack: &StackName) -> bool {
-    let mut refusals = cluster.owned.refusals.iter().filter(|(replica, _)| replica.service.stack == *stack);
+    let mut refusals = cluster.owned.refusals().filter(|(replica, _)| replica.service.stack == *stack);
     refusals.any(|(replica, refusal)| {
         cluster.view.wanted(replica).is_some_and(|current| current.revision == refusal.revision)
     })

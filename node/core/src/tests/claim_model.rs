@@ -12,7 +12,8 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Epoch, Prefer};
 
-use crate::claims::rules::{ClaimView, next_epoch, should_yield};
+use crate::claims::rules::{ClaimView, should_yield};
+use crate::view::next_epoch;
 
 /// The most claims that one claimant makes: enough for every exchange of roles, few enough to explore all states.
 const CLAIMS: u8 = 3;

@@ -9,6 +9,7 @@ pub(crate) mod copies;
 mod cron;
 mod damage;
 mod dependency;
+mod epochs;
 mod faults;
 pub(crate) mod groups;
 pub(crate) mod headers;
@@ -56,6 +57,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_placement::{Candidate, WorkloadMix, rank};
+pub use epochs::next_epoch;
 pub use http::HttpRecords;
 pub(crate) use http::merge_orders;
 pub use in_force::InForce;

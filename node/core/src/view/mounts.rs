@@ -6,7 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
-    ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ServiceSpec, Volume, Workload,
+    ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ReplicaKey, ServiceSpec, Volume,
+    Workload,
 };
 
 /// Returns the bind mounts, each with its [`normalize`]d host path. The cluster's Docker socket is none: every node
@@ -129,4 +130,14 @@ pub(crate) fn list_enclosing(path: &str) -> impl Iterator<Item = &str> {
 pub fn is_engine_socket(mount: &Mount) -> bool {
     let MountSource::Host(host) = &mount.source else { return false };
     matches!(host.path.rsplit('/').next(), Some("docker.sock" | "podman.sock"))
+}
+
+/// True if a replica can write data that survives a restart of the replica.
+pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
+    let is_kept = |mount: &Mount| match &mount.source {
+        MountSource::Host(_) => !mount.read_only,
+        MountSource::Volume(volume) => !mount.read_only && volume.name.is_some(),
+        MountSource::Memory { .. } => false,
+    };
+    spec.data(&replica.service.stack).next().is_some() || spec.workload.mounts().iter().any(is_kept)
 }

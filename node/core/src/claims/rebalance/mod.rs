@@ -28,7 +28,7 @@ use dunlin_placement::utilization::FULL;
 pub(crate) use search::plan_moves;
 use search::{Search, SearchResult, new_ledger};
 
-use crate::allocation::{OwnAllocation, Relieves};
+use crate::allocation::OwnAllocation;
 use crate::snapshot::Snapshot;
 use crate::view::InForce;
 
@@ -38,8 +38,6 @@ const SETTLE: Duration = Duration::from_secs(30);
 const MEMBERS_PER_CHANGE: usize = 50;
 /// A node that boots again within this time waits twice as long as its last boot lasted.
 const FREQUENT_BOOT: Duration = Duration::from_secs(3_600);
-/// A replica that is not ready here after this time stays on its old node.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between two checks.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two searches.
@@ -324,13 +322,6 @@ impl Rebalancer {
         }
         *cost += (candidates.len() * (tries + 1)) as u64 / 50 + 1;
         chosen
-    }
-}
-
-/// Keeps a moved allocation from yielding to the claim that it replaces, until it is ready or times out.
-pub(crate) fn begin_relief(own: &mut OwnAllocation, now: Instant) {
-    if let Some(from) = own.record.relieves.as_deref().filter(|_| !own.record.ready_once) {
-        own.relieves = Some(Relieves { node: from.node, alloc: from.alloc, until: now + MOVE_TIMEOUT });
     }
 }
 

@@ -1,17 +1,14 @@
 //! Acts on the faults of this node's host.
 
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AgentFault, AllocId, HostFault, HostFaults, Phase, VolumeName};
+use dunlin_gossip::model::{AgentFault, HostFaults};
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::RecordId;
 
-use crate::allocation::{Durability, OwnAllocation};
+use crate::allocation::OwnAllocations;
 use crate::contract::{NodeEvent, Outputs};
 use crate::engine::Node;
-use crate::nodes::health::written_volumes;
 use crate::snapshot::snapshot;
 
 impl Node {
@@ -27,15 +24,9 @@ impl Node {
             self.on_faults_changed(self.me, &before, now, out);
         }
         let leaving = self.health.select_leaving(&self.view, &self.owned);
-        for id in self.select_own(|id, own| own.record.phase.is_live() && own.record.must_move != leaving.contains(&id))
-        {
-            if let Some(own) = self.owned.map.get_mut(&id) {
-                own.record.must_move = !own.record.must_move;
-            }
-            self.on_own_changed(id, now, true);
-        }
+        self.call_owned(now, out, |owned, call| owned.set_leaving(call, &leaving));
         if self.gossip.disk_stall().is_some() {
-            self.release_unwritten_claims(now, out);
+            self.call_owned(now, out, |owned, call| owned.release_unwritten_claims(call));
         }
     }
 
@@ -60,37 +51,11 @@ impl Node {
             self.log.node(node, NodeEvent::HostFailed { fault: *fault });
         }
         if node == self.me {
-            self.lift_refusals_for_host();
+            self.call_owned(now, out, OwnAllocations::lift_refusals_for_host);
             self.scheduler.mark_own_slots(snapshot!(self));
         }
         self.stop_awaiting_copies_if_alone();
         self.mark_node(node, now, out);
         self.scheduler.sweep(now);
-    }
-
-    /// Releases the claims that cannot start, because they wait for the stalled disk.
-    fn release_unwritten_claims(&mut self, now: Instant, out: &mut Outputs) {
-        let mut faults = self.config.header.faults.keys();
-        let Some(why) = faults.find(|fault| fault.affects_state()).map(ToString::to_string) else { return };
-        let waits = |own: &OwnAllocation| own.record.phase == Phase::Pending && own.durability != Durability::Durable;
-        for id in self.select_own(|_, own| waits(own) && !own.is_bound() && !self.has_unpublished_home(own)) {
-            self.stop(id, &why, now, out);
-        }
-    }
-
-    /// True if an allocation has data whose home still waits for the stalled disk. Only its claim keeps other nodes
-    /// from starting the replica without that data.
-    pub(crate) fn has_unpublished_home(&self, own: &OwnAllocation) -> bool {
-        let is_unpublished = |volume: &VolumeName| self.gossip.state().value(&RecordId::volume(volume)).is_none();
-        self.gossip.disk_stall().is_some() && written_volumes(&self.view, own).into_iter().any(is_unpublished)
-    }
-
-    fn select_own(&self, is_selected: impl Fn(AllocId, &OwnAllocation) -> bool) -> Vec<AllocId> {
-        self.owned.map.iter().filter(|(id, own)| is_selected(**id, own)).map(|(id, _)| *id).collect()
-    }
-
-    /// The fault of this host that affects an own allocation.
-    pub(crate) fn fault_of_own(&self, id: AllocId) -> Option<HostFault> {
-        self.config.header.fault_for(&self.owned.map.get(&id)?.spec()?.workload)
     }
 }

@@ -54,10 +54,14 @@ impl Node {
         if self.leaving.is_some() {
             return Err(NodeRejection::AlreadyLeaving.into());
         }
-        self.leaving =
-            Some(Leaving { why: Cause::Requested(id), deadline: now + self.longest_linger() + LEAVE_TIMEOUT });
-        self.scheduler.mark_all_own(&self.owned);
+        self.begin_leaving(Cause::Requested(id), now);
         Ok(())
+    }
+
+    fn begin_leaving(&mut self, why: Cause, now: Instant) {
+        let linger = self.owned.longest_linger(&self.view, &self.gossip, self.scheduler.draining().is_overdue());
+        self.leaving = Some(Leaving { why, deadline: now + linger + LEAVE_TIMEOUT });
+        self.scheduler.mark_all_own(&self.owned);
     }
 
     /// Writes the removal of a node. Repeating the request is harmless.
@@ -93,7 +97,9 @@ impl Node {
             crate::contract::Ack::Nodes(n) => n.max(1),
             ack => self.wanted_copies(ack).min(most),
         };
-        let lost = volumes::warn_of_loss(&self.view, node).into_iter().chain(self.majority_loss_warning(node));
+        let lost = volumes::warn_of_loss(&self.view, node)
+            .into_iter()
+            .chain(self.leases.warn_of_majority_loss(self.snapshot(), node));
         let lost = lost.chain(volumes::warn_of_set_aside(&self.view, node));
         let lost = lost.chain(warn_of_uncopied_writes(&self.view, node));
         let warnings = self.absent(keep.ack, Some(node)).into_iter().chain(lost).collect();
@@ -137,9 +143,7 @@ impl Node {
         let event = TrustEvent::SelfRemoved { by: by.map(|by| by.name.to_string()) };
         let text = event.to_string();
         self.log.node(self.me, event);
-        self.leaving =
-            Some(Leaving { why: Cause::Removed(text), deadline: now + self.longest_linger() + LEAVE_TIMEOUT });
-        self.scheduler.mark_all_own(&self.owned);
+        self.begin_leaving(Cause::Removed(text), now);
     }
 
     /// Handles another node that was removed or forgotten. If membership reports that again later, it is not logged a

@@ -107,7 +107,7 @@ impl Node {
             self.scheduler.mark_own_slots(snapshot!(self));
         }
         self.scheduler.sweep(now);
-        self.majority.schedule_check(now);
+        self.leases.schedule_check(now);
         self.schedule_order_cleanup(now);
     }
 

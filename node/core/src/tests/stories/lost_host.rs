@@ -8,6 +8,7 @@ use super::failures::container;
 use super::*;
 use crate::contract::Outputs;
 use crate::engine::Node;
+use crate::lease::message::Message;
 use crate::lease::tenure::{Wish, key_of};
 use crate::query;
 use crate::query::feed::{Feed, Topic};
@@ -130,13 +131,16 @@ fn standby_with_a_lower_ballot_gets_the_leases_of_all_groups_at_once() {
     let groups = (0..20).map(GroupId);
     let homes_ballot = Ballot { number: 1_000, node: id(1), generation: Generation(1) };
     for group in groups.clone() {
-        node.majority.voter.prepare(key_of(group), homes_ballot, now).expect("a promise");
+        let prepare = Message::Prepare { list: node.voters().version, key: key_of(group), ballot: homes_ballot };
+        node.call_leases(now, wall, &mut Outputs::default(), |leases, call| leases.handle(call, id(1), prepare));
     }
+    let replies = node.leases.take_messages_to(id(1)).expect("replies");
+    assert!(replies.iter().all(|reply| matches!(reply, Message::Promise { .. })));
 
-    node.set_wishes(&groups.map(|group| (group, Wish::Decide)).collect(), now);
+    node.leases.set_wishes(&groups.map(|group| (group, Wish::Decide)).collect(), now);
     let soon = now + Duration::from_millis(100);
     for at in [now, soon] {
         node.update_leases(at, wall, &mut Outputs::default());
     }
-    assert_eq!(node.majority.tenures().values().filter(|tenure| tenure.is_held(soon)).count(), 20);
+    assert_eq!(node.leases.tenures().values().filter(|tenure| tenure.is_held(soon)).count(), 20);
 }

@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 
 use dunlin_gossip::model::{Service, ServiceKey};
 
-use super::OwnAllocation;
+use crate::allocation::OwnAllocation;
 use crate::contract::ContainerNames;
 use crate::snapshot::Snapshot;
 use crate::view::InForce;

@@ -5,51 +5,64 @@ use alloc::format;
 use alloc::string::String;
 
 use dunlin_gossip::model::{AllocId, DriverKind, ImageHealth, Phase};
-use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::time::{Duration, Wall};
 
-use crate::allocation::checks::SideCheck;
-use crate::allocation::drive::shorten;
-use crate::allocation::ending::describe_failed_checks;
-use crate::allocation::probe::HealthChange;
-use crate::allocation::state::Trigger;
-use crate::contract::{ContainerFacts, DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome};
-use crate::engine::Node;
+use super::checks::SideCheck;
+use super::ending::describe_failed_checks;
+use super::probe::HealthChange;
+use super::run::shorten;
+use super::state::Trigger;
+use super::{Call, OwnAllocations, Urgency};
+use crate::contract::{ContainerFacts, DriverCommand, EXEC_START_PATIENCE, ProbeOutcome};
 
-impl Node {
+impl OwnAllocations {
     /// Handles the driver's facts about a container that is about to start, or that was adopted.
-    pub(super) fn on_inspected(&mut self, id: AllocId, attempt: u32, facts: ContainerFacts, now: Instant) {
-        let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.attempt == attempt) else { return };
+    pub(crate) fn on_inspected(&mut self, call: &mut Call<'_>, id: AllocId, attempt: u32, facts: ContainerFacts) {
+        let Some(own) = self.map.get_mut(&id).filter(|own| own.attempt == attempt) else { return };
         match own.record.phase {
             Phase::Starting => own.set_facts(facts),
             Phase::Running if own.side_check.is_none() && !own.has_own_check() => {
                 own.set_facts(facts);
                 if own.service.is_some() && !own.is_paused {
-                    own.begin_side_check(now);
-                    self.on_own_changed(id, now, false);
+                    own.begin_side_check(call.now);
+                    self.publish(call, id, Urgency::Soon);
                 }
             }
             _ => {}
         }
     }
 
-    /// Handles the result of a health check. A result is ignored if the run is already being stopped.
-    pub(super) fn on_health_result(
+    /// Handles the result of a probe: a health check, or a port probe of a scan.
+    pub(crate) fn on_probe_result(
         &mut self,
+        call: &mut Call<'_>,
         id: AllocId,
         token: u64,
         outcome: &ProbeOutcome,
-        now: Instant,
         wall: Wall,
     ) {
-        let Some(own) = self.owned.map.get_mut(&id).filter(|own| !own.killing) else { return };
+        self.on_port_result(call, id, token, *outcome == ProbeOutcome::Passed);
+        self.on_health_result(call, id, token, outcome, wall);
+    }
+
+    /// Handles the result of a health check. A result is ignored if the run is already being stopped.
+    pub(super) fn on_health_result(
+        &mut self,
+        call: &mut Call<'_>,
+        id: AllocId,
+        token: u64,
+        outcome: &ProbeOutcome,
+        wall: Wall,
+    ) {
+        let Some(own) = self.map.get_mut(&id).filter(|own| !own.stop.is_interrupted()) else { return };
         let Some((check, start_interval)) = own.check() else { return };
         let Some(mut health) = own.health.clone() else { return };
-        let lacks_engine = own.is_checked_by_engine() && !self.config.header.drivers.contains(&DriverKind::Docker);
+        let lacks_engine = own.is_checked_by_engine() && !call.config.header.drivers.contains(&DriverKind::Docker);
         let change = if *outcome == ProbeOutcome::Unknown || (lacks_engine && *outcome != ProbeOutcome::Passed) {
-            health.skip(token, check, now);
+            health.skip(token, check, call.now);
             HealthChange::Unchanged
         } else {
-            health.record_result(token, *outcome == ProbeOutcome::Passed, check, start_interval, now)
+            health.record_result(token, *outcome == ProbeOutcome::Passed, check, start_interval, call.now)
         };
         let retries = check.retries;
         own.health = Some(health);
@@ -60,92 +73,96 @@ impl Node {
             (HealthChange::Healthy | HealthChange::Unhealthy, _) => None,
         };
         if own.has_own_check() {
-            self.set_health(id, failure.as_deref(), now, wall);
+            self.set_health(call, id, failure.as_deref(), wall);
         } else {
-            self.set_side_result(id, failure, now, wall);
+            self.set_side_result(call, id, failure, wall);
         }
     }
 
     /// Makes a run healthy, or unhealthy for this failure of its service's check.
-    fn set_health(&mut self, id: AllocId, failure: Option<&str>, now: Instant, wall: Wall) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
+    fn set_health(&mut self, call: &mut Call<'_>, id: AllocId, failure: Option<&str>, wall: Wall) {
+        let Some(own) = self.map.get_mut(&id) else { return };
         if !own.step(if failure.is_some() { Trigger::Fail } else { Trigger::Pass }) {
             return;
         }
         let Some(failure) = failure else {
-            own.mark_ready(now);
+            own.mark_ready(call.now);
             own.unhealthy_since = None;
             own.finish_first_start();
-            return self.on_own_changed(id, now, true);
+            return self.publish(call, id, Urgency::Now);
         };
 
         let text = shorten(failure);
         own.record.ready = false;
         own.record.detail.clone_from(&text);
-        own.unhealthy_since = Some(now);
+        own.unhealthy_since = Some(call.now);
         // A rollback would interrupt it.
         let is_first_start = own.record.is_in_first_start();
-        self.on_own_changed(id, now, true);
+        self.publish(call, id, Urgency::Now);
         if !is_first_start && !self.has_paused_neighbour(id) {
-            self.count_rollout_failure(id, &text, now, wall);
+            self.count_failure(call, id, &text, wall);
         }
     }
 
     /// Records the verdict of a side check. Either verdict ends a first start, because such a check may never pass.
-    fn set_side_result(&mut self, id: AllocId, failure: Option<String>, now: Instant, wall: Wall) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
+    fn set_side_result(&mut self, call: &mut Call<'_>, id: AllocId, failure: Option<String>, wall: Wall) {
+        let Some(own) = self.map.get_mut(&id) else { return };
         own.finish_first_start();
         if own.side_check.take_if(|check| matches!(**check, SideCheck::Ports { .. })).is_some() {
             own.health = None;
-            return self.on_own_changed(id, now, true);
+            return self.publish(call, id, Urgency::Now);
         }
         let Some(failure) = failure else {
             own.record.image_health = Some(Box::new(ImageHealth::Healthy));
             if core::mem::take(&mut own.record.awaits_image_check) {
                 // The rollout's `monitor` period begins now.
-                own.ready_at = Some(now);
+                own.ready_at = Some(call.now);
             }
-            return self.on_own_changed(id, now, true);
+            return self.publish(call, id, Urgency::Now);
         };
 
         // Some images have a check that never passes with a user's settings. That must not fail each of their updates.
         let is_regression = own.record.awaits_image_check || own.record.is_healthy();
         let text = shorten(&format!("its image's {failure}"));
         own.record.image_health = Some(Box::new(ImageHealth::Unhealthy(text.clone())));
-        self.on_own_changed(id, now, true);
+        self.publish(call, id, Urgency::Now);
         if is_regression {
-            self.count_rollout_failure(id, &text, now, wall);
+            self.count_failure(call, id, &text, wall);
         }
     }
 
     /// Sends a health check if one is due.
-    pub(super) fn send_health_check(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.killing || !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
+    pub(super) fn send_health_check(&mut self, call: &mut Call<'_>, id: AllocId) {
+        let Some(own) = self.map.get_mut(&id) else { return };
+        if own.stop.is_interrupted() || !own.is_running() {
             return;
         }
         let Some(timeout) = own.check().map(|(check, _)| check.timeout) else { return };
         let patience =
             timeout.saturating_add(if own.is_checked_by_engine() { EXEC_START_PATIENCE } else { Duration::ZERO });
-        let token = self.owned.tokens;
-        if !own.health.as_mut().is_some_and(|health| health.begin_probe(token, patience, now)) {
+        let token = self.tokens;
+        if !own.health.as_mut().is_some_and(|health| health.begin_probe(token, patience, call.now)) {
             return;
         }
-        self.owned.tokens += 1;
+        self.tokens += 1;
         let Some((check, _)) = own.check() else { return };
-        let trial = Box::new(own.probe_request(check, &self.config.header));
-        out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
+        let trial = Box::new(own.probe_request(check, &call.config.header));
+        call.command(DriverCommand::Probe { alloc: id, token, trial });
         if let Some(side_check) = &mut own.side_check {
             side_check.advance();
         }
     }
 
     /// Makes an allocation ready if it has waited for `MIN_UPTIME`.
-    pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.uptime.take_due(now) && own.record.phase == Phase::Running && !own.killing && !own.is_paused {
-            own.mark_ready(now);
-            self.on_own_changed(id, now, true);
+    pub(super) fn check_uptime(&mut self, call: &mut Call<'_>, id: AllocId) {
+        let Some(own) = self.map.get_mut(&id) else { return };
+        if own.uptime.take_due(call.now)
+            && own.record.phase == Phase::Running
+            && !own.stop.is_interrupted()
+            && !own.is_paused
+        {
+            own.mark_ready(call.now);
+            self.publish(call, id, Urgency::Now);
         }
     }
 }

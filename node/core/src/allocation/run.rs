@@ -5,6 +5,7 @@ use alloc::string::String;
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::state::{Next, Trigger, next};
+use super::stop_state::StopEvent;
 use super::{AddressState, OwnAllocation};
 
 /// An unanswered command is repeated after this time. For a stop, the grace period is added.
@@ -51,10 +52,8 @@ impl OwnAllocation {
         self.record.image_health = None;
         self.unhealthy_since = None;
         self.resend = None;
-        self.killing = false;
-        self.is_fenced = false;
+        self.stop.apply(StopEvent::RunEnded);
         self.is_paused = false;
-        self.overtaken = false;
         self.well = false;
         self.address = AddressState::Usable;
         self.is_adopted = false;
