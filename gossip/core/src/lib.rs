@@ -24,6 +24,7 @@ pub mod engine;
 pub mod hash;
 pub mod hlc;
 pub mod id;
+pub mod invariant;
 pub mod limits;
 mod member;
 pub mod model;
