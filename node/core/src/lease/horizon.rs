@@ -6,10 +6,9 @@
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::time::{Duration, Wall};
 
+use super::terms::HORIZON_AHEAD;
 use crate::contract::GrantHorizon;
 
-/// A new horizon lies this far ahead. A standby counts up to this much as lost writes.
-const AHEAD: Duration = Duration::from_secs(25);
 /// The next horizon is written this long before the last one is reached. Grants do not wait for the disk.
 const MARGIN: Duration = Duration::from_secs(10);
 
@@ -32,7 +31,7 @@ impl Horizon {
             horizon.list == list && (wall.plus(MARGIN) <= horizon.until || planted(Bug::GrantsUnrecorded))
         });
         if !is_covered {
-            self.current = Some(GrantHorizon { list, until: wall.plus(AHEAD) });
+            self.current = Some(GrantHorizon { list, until: wall.plus(HORIZON_AHEAD) });
             self.is_unsaved = true;
         }
     }

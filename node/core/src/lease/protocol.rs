@@ -10,6 +10,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::invariant::Invariant::OneLeaseHolder;
+use dunlin_gossip::invariant::Violation;
 use dunlin_gossip::model::{Ballot, VoterList};
 use dunlin_gossip::time::{Duration, Instant, millis};
 
@@ -229,12 +231,16 @@ impl Lease {
             return false;
         }
         let Some(proposed) = self.proposed.iter().find(|proposed| proposed.ballot == ballot) else { return false };
+
+        // The voter has granted after the request was sent, however late its reply arrives.
         let since = if planted(Bug::LeaseFromReply) { now } else { proposed.sent };
         let grant = (ballot, since + HELD);
         self.grants.entry(from).and_modify(|last| *last = grant.max(*last)).or_insert(grant);
         let accept = self.accepts.entry(from).or_insert(Accept { until: Instant::ZERO, bound: 0 });
         accept.until = accept.until.max(since + HELD);
         accept.bound = accept.bound.max(proposed.bound);
+
+        // The lease lasts while a majority of the grants does. Any other node's majority includes one of those voters.
         let nth = VoterList::majority(list.voters.len()) - 1;
         let of_majority = |mut all: Vec<u64>| {
             all.sort_unstable_by(|a, b| b.cmp(a));
@@ -248,6 +254,10 @@ impl Lease {
         if until.is_none_or(|until| until <= now) {
             return is_raised && self.is_held(now);
         }
+        if until.is_some_and(|until| self.check_expiry(list, until).is_err()) {
+            return false;
+        }
+
         if !self.is_held(now) {
             self.next = self.next.min(now + RENEW);
         }
@@ -256,6 +266,15 @@ impl Lease {
         self.refused = None;
         self.lost_to = None;
         true
+    }
+
+    /// Asserts that this node may count on the lease until a time.
+    fn check_expiry(&self, list: &VoterList, until: Instant) -> Result<(), Violation> {
+        let lasting = self.accepts.values().filter(|accept| accept.until >= until);
+        let has_majority = 2 * lasting.count() > list.voters.len();
+        OneLeaseHolder.check(has_majority, "most voters have granted the lease for that long")?;
+        let is_requested = self.proposed.iter().any(|proposal| until <= proposal.sent + HELD);
+        OneLeaseHolder.check(is_requested, "a lease counts from its request")
     }
 
     /// Handles a voter's report that another node holds the lease. True if this node still counts an earlier grant of

@@ -90,6 +90,11 @@ impl Tenure {
         self.lease.is_held(now)
     }
 
+    /// True if this node holds the lease, and this is the epoch of its tenure.
+    pub(crate) fn holds_epoch(&self, epoch: Epoch, now: Instant) -> bool {
+        self.is_held(now) && self.epoch == Some(epoch)
+    }
+
     /// When the lease expires or has expired.
     pub(crate) fn until(&self) -> Instant {
         self.lease.until().unwrap_or(Instant::ZERO)
@@ -128,8 +133,10 @@ impl Tenure {
 
     /// The epoch under which this node may write the record, if it knows the value with the term `known`.
     pub(crate) fn epoch_to_write(&self, known: Term, now: Instant) -> Option<Epoch> {
+        // A chosen value is on a majority's disks. If a majority has none above `known`, no later one was chosen.
         let has_read = self.answers.values().filter(|answer| answer.term <= known).count() >= self.majority;
         let has_time = self.until() >= now + MIN_TO_START;
+        // A majority has granted this epoch, so each later holder gets a higher one, and its values win.
         let epoch = self.epoch.filter(|epoch| known.epoch <= *epoch && epoch.0 <= self.lease.bound())?;
         (has_time && has_read).then_some(epoch)
     }
@@ -137,7 +144,7 @@ impl Tenure {
     /// True if this tenure has written the value with this term, and a majority has it on disk.
     pub(crate) fn is_chosen(&self, term: Term, now: Instant) -> bool {
         let stored = self.answers.values().filter(|answer| answer.term == term).count();
-        self.is_held(now) && self.epoch == Some(term.epoch) && stored >= self.majority
+        self.holds_epoch(term.epoch, now) && stored >= self.majority
     }
 
     /// Returns true if this node has given the lease up, which the voters should hear.

@@ -44,6 +44,8 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(4);
 pub const BACKOFF: Duration = Duration::from_secs(12);
 /// A voter raises its limit on epochs this far beyond a request, so that most requests need no write to its disk.
 pub const EPOCH_RESERVE: Duration = Duration::from_secs(10);
+/// A voter's new horizon lies this far ahead. After a blackout, a standby counts up to this much as lost writes.
+pub const HORIZON_AHEAD: Duration = Duration::from_secs(25);
 
 /// A duration in milliseconds.
 pub(crate) const fn ms(time: Duration) -> u64 {

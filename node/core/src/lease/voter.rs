@@ -8,6 +8,7 @@ use alloc::collections::BTreeMap;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::invariant::Invariant::OneLeaseHolder;
 use dunlin_gossip::model::Ballot;
 use dunlin_gossip::time::{Duration, Instant};
 
@@ -96,6 +97,7 @@ impl Voter {
 
     /// The reason to refuse a ballot now, if there is one.
     fn refuse_reason(&mut self, key: Key, ballot: Ballot, now: Instant) -> Option<RefuseReason> {
+        // The boot before may have granted a lease that is still running.
         if now < self.free_from {
             return Some(RefuseReason::Booted);
         }
@@ -134,13 +136,18 @@ impl Voter {
             return Err(why);
         }
         let grant = self.grants.entry(key).or_insert_with(|| Grant::new(ballot));
+        if let Some((holder, until)) = grant.holder.filter(|(holder, _)| *holder != ballot.node) {
+            OneLeaseHolder.check(until <= now, "the last grant has expired").map_err(|_| RefuseReason::Held(holder))?;
+        }
+
+        // The grant counts from the request's arrival, and the owner from its departure. So the owner's ends first.
         let other = grant.renewals.into_iter().flatten().find(|(node, _)| *node != ballot.node);
         let renewals = [Some((ballot.node, now)), other];
         *grant = Grant { ballot, holder: Some((ballot.node, now + LEASE)), bound: bound.max(grant.bound), renewals };
         Ok(())
     }
 
-    /// Handles the holder's release of a grant.
+    /// Handles the holder's release of a grant. The holder has stopped counting on it before it has sent that.
     pub(crate) fn release(&mut self, key: Key, ballot: Ballot) {
         let Some(grant) = self.grants.get_mut(&key) else { return };
         // Ignore a stale release that a later request has overtaken.
