@@ -1,18 +1,30 @@
 //! Lets the standby of a group take over by itself, and keeps two nodes from ever using the group at once.
 //!
 //! A home *arms* a group once all containers that use it run under the group's lease. The *standby* takes over once
-//! that lease has expired. `docs/src/design/failover.md` has the protocol and its invariants.
+//! that lease has expired. `docs/src/design/failover.md` has the protocol, its invariants and a timeline.
+//!
+//! **A home that is cut off never writes after its standby has started.**
+//!
+//! 1. The home writes `Armed` only once each container has a guard (`home`). It dismisses the guards only after `Off`.
+//! 2. A guard freezes its container when the home's lease expires, without the agent (`guards`).
+//! 3. The home's lease expires before a majority can grant the standby's ([`terms`](crate::lease::terms)).
+//! 4. The standby promotes its copy only once a majority has `Taken` on disk, under that lease (`takeover`).
+//! 5. The home starts or thaws a container only once its own value is chosen under its present lease
+//!    ([`Failover::allows_start`]). It has to read a majority to write that value, and so it finds `Taken`.
+//!
+//! `invariants` asserts these steps.
 
 pub(crate) mod conditions;
 mod departure;
 mod guards;
 mod home;
+mod invariants;
 pub(crate) mod notices;
 mod takeover;
 pub(crate) mod visitors;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use conditions::{Unarmed, binds, find_standby, find_successor, has_left, overlaps};
@@ -20,6 +32,7 @@ use departure::Departure;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::invariant::Violation;
 use dunlin_gossip::model::{AllocId, Arming, Epoch, GroupId, MoveKind, MoveOrder, Succession, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -35,7 +48,7 @@ use crate::data::moves::Mover;
 use crate::data::standby::Protector;
 use crate::lease::message::Message;
 use crate::lease::tenure::{Tenure, Tenures, Wish};
-use crate::lease::terms::{HELD, MIN_TO_START};
+use crate::lease::terms::{HELD, HORIZON_AHEAD, MIN_TO_START, ms};
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 
@@ -45,6 +58,9 @@ const TICK: Duration = Duration::from_secs(2);
 const PLAN_PAUSE: Duration = Duration::from_secs(10);
 /// An armed standby saves the age of its copy this often. After a blackout, up to this much counts as lost writes.
 const AGE_PAUSE: Duration = Duration::from_secs(10);
+
+// A blackout alone does not make a current copy seem too old for a takeover.
+const _: () = assert!(ms(AGE_PAUSE) + ms(HORIZON_AHEAD) < ms(MAX_LOSS));
 
 /// The cluster and the leases, as an update sees them.
 #[derive(Clone, Copy)]
@@ -78,11 +94,18 @@ pub(crate) struct FailoverEffects {
     pub(crate) fences: Vec<Fence>,
     /// The allocations to stop because the host shuts down.
     pub(crate) stops: Vec<AllocId>,
-    /// The groups with a container that cannot get a guard, each with the reason.
+    /// The groups whose containers this home cannot keep under the lease, each with the reason. They are disarmed.
     pub(crate) unguarded: Vec<(GroupId, String)>,
     /// True if containers that have waited for a group may start now.
     pub(crate) allows_starts: bool,
     pub(crate) events: Vec<DesiredEvent>,
+}
+
+impl FailoverEffects {
+    /// Reports that this home has refused a step with these groups. `dunlin problems` then shows the cause.
+    fn record_violation<'a>(&mut self, groups: impl IntoIterator<Item = &'a GroupId>, violation: Violation) {
+        self.unguarded.extend(groups.into_iter().map(|group| (*group, violation.to_string())));
+    }
 }
 
 /// True if a guard may have killed an allocation, because its data needs a lease that this node lacks.
@@ -130,8 +153,11 @@ impl Tick<'_> {
         self.record.zip(self.tenure).is_some_and(|(record, tenure)| tenure.is_chosen(record.term, self.situation.now))
     }
 
-    fn write(&mut self, record: &Succession) {
-        self.effects.batch.push((RecordId::succession(self.id), Some(codec::encode(record))));
+    /// Writes the next value of the record, unless that would break an invariant.
+    fn write(&mut self, next: &Succession) -> Result<(), Violation> {
+        invariants::check_write(self.situation.cluster.me, self.record, next, self.tenure, self.situation.now)?;
+        self.effects.batch.push((RecordId::succession(self.id), Some(codec::encode(next))));
+        Ok(())
     }
 
     fn wake_at(&mut self, at: Instant) {
@@ -303,7 +329,10 @@ impl Failover {
             || !guarded.map(|(id, _)| id).chain(bound.map(|(id, _)| id)).all(is_safe)
     }
 
-    /// True if the failover of its data lets an allocation start now.
+    /// True if the failover of its data lets an allocation start or thaw now.
+    ///
+    /// The lease alone is not enough, because the standby may have held it in between, and taken over. A value that
+    /// this node has written and got chosen under its present lease proves that no takeover was chosen before.
     pub(crate) fn allows_start(&self, situation: Situation<'_>, own: &OwnAllocation) -> bool {
         let Situation { cluster: Snapshot { view, .. }, voters, tenures, now } = situation;
         if self.duties.is_empty() && view.successions().is_empty() {
@@ -320,11 +349,13 @@ impl Failover {
         let records = view.successions().of_node(view.me()).filter(|(_, record)| overlaps(&record.members, &names));
         let mut bound = records.filter(|(_, record)| binds(view, voters, record));
         // The new homes may arrive before the scheduler has given the claim up.
-        (own.service.as_ref().is_some_and(|service| service.mode.is_global()) || !has_left(view, &names))
+        let is_home = own.service.as_ref().is_some_and(|service| service.mode.is_global()) || !has_left(view, &names);
+        is_home
             && find_successor(view, view.me(), &names).is_none()
             && bound.all(|(id, record)| is_confirmed(id, record))
             && (!self.is_guarded(&names)
                 || guards::find_deadline(&self.duties, tenures, &names) >= Some(now + MIN_TO_START))
+            && invariants::check_start(situation, &names).is_ok()
     }
 
     /// Ends the pause of each container that could start now. An extension of the lease is not enough for that.
@@ -342,7 +373,9 @@ impl Failover {
             } else {
                 Some(now + HELD)
             };
-            if let Some(until) = until {
+            if let Some(until) = until
+                && guards::confirm_deadline(situation, &self.duties, &names, until, effects)
+            {
                 effects.guard_commands.push(DriverCommand::Resume { alloc: *id, attempt: own.attempt, until });
             }
         }
@@ -379,6 +412,8 @@ impl Failover {
         }
         self.contact.update(tenures, now);
         self.leaving_peers.expire(now);
+
+        // For each group, this node is the home, or the standby of a home that has failed, or has nothing to do.
         let standbys = self.standbys.get_or_insert_default();
         let own = view.successions().of_node(cluster.me);
         let known = standbys.keys().chain(self.duties.keys()).chain(self.watches.keys());
@@ -406,7 +441,10 @@ impl Failover {
             }
         }
         effects.copy_commands.extend(self.plan_age_save(view, now));
+
+        // The guards follow the duties of this update, so a container is fenced as soon as its takeover is known.
         self.guards.update(situation, &self.duties, &mut effects);
+
         if let Some(departure) = &mut self.departure {
             if !must_wait {
                 departure.advance(situation, protector, &self.leaving_peers, wall, &mut effects);
@@ -419,6 +457,8 @@ impl Failover {
         }
         let open = self.duties.keys().filter(|id| !self.departure.as_ref().is_some_and(|it| it.is_done_with(**id)));
         self.leaving_peers.answer(situation, open.copied(), &mut effects);
+
+        // Thaws come last, because a container that is fenced in this update has to die frozen.
         self.resume_paused(situation, &mut effects);
         self.due = due;
         Some(effects)
@@ -454,6 +494,7 @@ impl Failover {
                 view.successions().iter().filter(|(_, it)| it.home != me && gossip.roster().is_removed(it.home)),
             );
         }
+        // A record that is not in force lets no node take over, so its removal needs no lease.
         for (id, record) in own {
             let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
             if !is_used && !conditions::is_in_force(view, record) {

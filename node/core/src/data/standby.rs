@@ -181,7 +181,7 @@ impl Protector {
         }
     }
 
-    /// Records that a container of a group cannot get a guard. That keeps the group from being armed for a minute.
+    /// Records why a group's containers cannot be kept under the lease. That disarms the group for a minute.
     pub(crate) fn on_unguarded(&mut self, group: GroupId, why: &str, now: Instant) {
         if let Some(feed) = self.feeds.get_mut(&group) {
             feed.on_unguarded(why, now);

@@ -140,6 +140,7 @@ impl Guard {
         let shared = Arc::clone(&pause);
         let watchdog = LeaseWatchdog::start_with(spec.lease, move |lease| {
             let mut pause = lock(&shared);
+            // The expiry is read again under the lock, because a `Resume` may have come since the watchdog woke.
             let must_kill = lease.is_expired() && !pause.enforce();
             drop(pause);
             if !(must_kill && kill_container(&container)) {
@@ -231,6 +232,8 @@ impl Guard {
     fn handle_request(&mut self, request: Request) {
         let mut pause = lock(&self.pause);
         match request {
+            // The agent has confirmed that no takeover was chosen. A request that was delayed beyond its own deadline
+            // proves that no longer, so it thaws nothing.
             Request::Resume { until } => {
                 if until > lease::now() && !self.is_stopping && !self.is_dismissed && pause.end() {
                     self.watchdog.renew(until);
@@ -239,6 +242,7 @@ impl Guard {
             Request::Status => {}
             Request::Stop { .. } => self.is_stopping = true,
             Request::Kill => (self.is_stopping, self.is_engine_done) = (true, true),
+            // The deadline is absolute, so a late request cannot prolong the lease.
             Request::Extend { until } => self.watchdog.extend(until),
             Request::Dismiss => self.is_dismissed = true,
         }

@@ -3,12 +3,16 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use dunlin_core::lease::terms::KILL;
 use dunlin_data::ControlGroup;
 
 use super::freeze::Freeze;
 
-/// A freeze that is incomplete after this long gives way to a kill. Both fit into the margin of the lease.
+/// A freeze that is incomplete after this long gives way to a kill.
 const FREEZE_PATIENCE: Duration = Duration::from_millis(250);
+
+// A freeze that fails leaves the kill half of the time that the lease allows after its expiry.
+const _: () = assert!(2 * FREEZE_PATIENCE.as_millis() <= KILL.as_millis());
 
 #[derive(Debug)]
 pub(super) enum Pause {

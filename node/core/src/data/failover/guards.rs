@@ -4,6 +4,7 @@
 //! which then gets the earlier of both deadlines, and kills.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 
 use dunlin_gossip::canary::{Bug, planted};
@@ -12,7 +13,7 @@ use dunlin_gossip::time::{Duration, Instant};
 
 use super::conditions::{find_successor, has_left, overlaps, was_replaced};
 use super::home::Duty;
-use super::{FailoverEffects, Fence, Situation};
+use super::{FailoverEffects, Fence, Situation, invariants};
 use crate::allocation::OwnAllocation;
 use crate::contract::DriverCommand;
 use crate::lease::tenure::{Tenure, Tenures};
@@ -49,8 +50,8 @@ struct Guard {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Guards(BTreeMap<AllocId, Guard>);
 
-/// The deadline for the guard of a container that uses this data. A guard that is about to be dismissed is still
-/// extended.
+/// The deadline for the guard of a container that uses this data: the end of the first lease to expire. A guard that is
+/// about to be dismissed is still extended.
 pub(super) fn find_deadline(
     duties: &BTreeMap<GroupId, Duty>,
     tenures: &Tenures,
@@ -59,6 +60,20 @@ pub(super) fn find_deadline(
     let covering = || duties.iter().filter(|(_, duty)| overlaps(&duty.members, names));
     let until = |(id, _): (&GroupId, &Duty)| tenures.get(id).map_or(Instant::ZERO, Tenure::until);
     covering().filter(|(_, duty)| duty.is_guarding()).map(until).min().or_else(|| covering().map(until).max())
+}
+
+/// Asserts a deadline before a guard gets it. If this returns false, the guard keeps its last deadline.
+pub(super) fn confirm_deadline(
+    situation: Situation<'_>,
+    duties: &BTreeMap<GroupId, Duty>,
+    names: &[VolumeName],
+    until: Instant,
+    effects: &mut FailoverEffects,
+) -> bool {
+    let Err(violation) = invariants::check_deadline(situation, duties, names, until) else { return true };
+    let covering = duties.iter().filter(|(_, duty)| overlaps(&duty.members, names));
+    effects.record_violation(covering.map(|(group, _)| group), violation);
+    false
 }
 
 /// The allocations that may be running with some of this data.
@@ -152,17 +167,24 @@ impl Guards {
             let names = own.reach(view);
             let covering = || duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
             let binding = || covering().filter(|(_, duty)| duty.is_binding).filter_map(|(id, _)| tenures.get(id));
+
+            // Another node may use the data already, so even the writes of a graceful stop would be lost.
             let is_overtaken = find_successor(view, me, &names).is_some()
                 || binding().any(Tenure::is_lost)
                 || self.follow_pause(view, *id, own, &names);
+            // A container that its guard cannot pause stops early enough to end cleanly.
             if is_overtaken || (binding().any(|tenure| tenure.stop_at() <= now) && !self.can_pause(*id, own)) {
                 effects.fences.push(Fence { alloc: *id, is_overtaken });
                 continue;
             }
+            // Only `Failover::resume_paused` gives a paused container a new deadline.
             if own.is_paused {
                 continue;
             }
+
+            // Without a guard, nothing would stop the container if the agent died. It may not run with armed data.
             if let Some(Guard { state: State::Failed(why), .. }) = self.0.get(id) {
+                let why = format!("a container cannot be guarded: {why}");
                 effects.unguarded.extend(covering().map(|(group, _)| (*group, why.clone())));
                 effects.fences.extend(binding().next().map(|_| Fence { alloc: *id, is_overtaken: false }));
                 if covering().next().is_none() {
@@ -170,11 +192,16 @@ impl Guards {
                 }
                 continue;
             }
+
             let deadline = find_deadline(duties, tenures, &names).filter(|until| *until > now);
+            if deadline.is_some_and(|until| !confirm_deadline(situation, duties, &names, until, effects)) {
+                continue;
+            }
             self.update_one(*id, own, covering().next().is_some(), deadline, now, effects);
         }
     }
 
+    /// Extends the guard of one container, and asks the driver to start or dismiss it.
     fn update_one(
         &mut self,
         alloc: AllocId,

@@ -1,4 +1,8 @@
 //! Arms and disarms one group at its home.
+//!
+//! **The containers have guards whenever a standby could read `Armed`.** So arming starts the guards first, and writes
+//! the record last. Disarming goes the other way: `Disarming` is chosen, `Off` is on the disk, and only then do the
+//! guards go. A home that is cut off can have no value chosen, so it keeps its guards.
 
 use alloc::vec::Vec;
 
@@ -7,16 +11,20 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Arming, Epoch, Mode, MovedData, ServiceKey, Succession, Term, VolumeName};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::Tick;
 use super::conditions::{Unarmed, binds, find_successor};
 use super::guards::Guards;
+use super::{MAX_LOSS, Tick};
 use crate::lease::tenure::Wish;
-use crate::lease::terms::{HELD, LEASE, MIN_TO_START};
+use crate::lease::terms::{HELD, LEASE, MIN_TO_START, ms};
 use crate::snapshot::Snapshot;
 
-/// A home that has been unable to run the services for this long lets the lease expire. Cuts may have ended with the
-/// fault, so this is less than the greatest loss that a standby accepts.
+/// A home that has been unable to run the services for this long lets the lease expire, for as long again.
 const FAULT_PATIENCE: Duration = Duration::from_secs(40);
+
+// Cuts may have ended with the fault. The standby still accepts its copy when the home stops renewing.
+const _: () = assert!(ms(FAULT_PATIENCE) < ms(MAX_LOSS));
+// The lease expires before the home asks for it again.
+const _: () = assert!(ms(FAULT_PATIENCE) > ms(LEASE));
 
 /// The state of a home that holds or wants the lease of a group.
 #[derive(Clone, Debug, Default)]
@@ -49,27 +57,23 @@ impl Duty {
         guards: &Guards,
     ) -> Option<Wish> {
         let view = tick.situation.cluster.view;
-        let now = tick.situation.now;
         let bound = tick.record.filter(|record| binds(view, tick.situation.voters, record));
         let wanted = self.choose_arming(tick, standby, bound);
         let all = bound.map(|record| &record.members).into_iter().chain(wanted.as_ref().map(|(_, members)| members));
         self.members.extend(all.flatten().map(|(name, since)| (name.clone(), *since)));
+
+        // A home that knows of a takeover no longer competes for the lease. `Guards::update` kills its containers.
         let names: Vec<VolumeName> = self.members.keys().cloned().collect();
         if find_successor(view, view.me(), &names).is_some() {
             return None;
         }
-        // A write that is on its way may arm the group.
-        self.is_binding = bound.is_some() || (self.is_binding && tick.must_wait);
-        let has_time = tick.tenure.is_some_and(|tenure| tenure.until() >= now + MIN_TO_START);
-        if self.is_binding {
-            self.guards_since.get_or_insert(now);
-            tick.wake_at(tick.tenure.map_or(now + LEASE, |tenure| tenure.stop_at()));
-        } else if (wanted.is_none() || !has_time) && self.guards_since.take().is_some() {
-            tick.effects.allows_starts = true;
-        }
+
+        self.update_guarding(tick, bound.is_some(), wanted.is_some());
         let is_chosen = tick.is_chosen();
         tick.effects.allows_starts |= !core::mem::replace(&mut self.was_chosen, is_chosen) && is_chosen;
+
         match (wanted, bound) {
+            // A guard that is not dismissed yet would freeze its container without the lease.
             (None, None) => {
                 (self.is_binding || guards.is_any_left(tick.situation.cluster, &self.members)).then_some(Wish::Hold)
             }
@@ -85,6 +89,20 @@ impl Duty {
         }
     }
 
+    /// Decides whether the containers need guards. They lose them only while no record lets a standby take over.
+    fn update_guarding(&mut self, tick: &mut Tick<'_>, is_bound: bool, wants_arming: bool) {
+        let now = tick.situation.now;
+        // A write that is on its way may arm the group.
+        self.is_binding = is_bound || (self.is_binding && tick.must_wait);
+        let has_time = tick.tenure.is_some_and(|tenure| tenure.until() >= now + MIN_TO_START);
+        if self.is_binding {
+            self.guards_since.get_or_insert(now);
+            tick.wake_at(tick.tenure.map_or(now + LEASE, |tenure| tenure.stop_at()));
+        } else if (!wants_arming || !has_time) && self.guards_since.take().is_some() {
+            tick.effects.allows_starts = true;
+        }
+    }
+
     /// The standby and the data with which the group should be armed.
     fn choose_arming(
         &mut self,
@@ -96,6 +114,7 @@ impl Duty {
         let since = self.doubt_since.take();
         match standby? {
             Ok(standby) => Some((*standby, tick.situation.cluster.view.data_groups().get(&tick.id)?.members.clone())),
+            // If this node is the one that is cut off, its lease ends within the wait, and the group stays armed.
             Err(why) if why.may_be_isolation() => {
                 let is_held = tick.tenure.is_some_and(|tenure| tenure.is_held(now));
                 let since = *self.doubt_since.insert(since.filter(|_| is_held).unwrap_or(now));
@@ -123,6 +142,9 @@ impl Duty {
         is_failing && now.since(since) >= FAULT_PATIENCE
     }
 
+    /// Takes the next step of arming: it gets the lease, reads the record, starts the guards, and writes `Armed`.
+    ///
+    /// A home with a new lease writes `Armed` again. That overrides a `Taken` which a standby has left unchosen.
     fn arm(&mut self, tick: &mut Tick<'_>, standby: NodeId, members: MovedData, guards: &Guards) -> Wish {
         let cluster = tick.situation.cluster;
         let own = tick.record.filter(|record| record.home == cluster.me && record.members == members);
@@ -131,10 +153,13 @@ impl Duty {
             self.members = members;
             return Wish::Hold;
         }
+
+        // An epoch proves that this node holds the lease, and has seen each value that was chosen before.
         let Some(epoch) = tick.epoch_to_write() else { return Wish::Decide };
         if is_armed && own.is_some_and(|record| record.term.epoch == epoch) {
             return Wish::Decide;
         }
+
         // A container with a lease of its own may have got a later deadline before, and a guard never shortens that.
         let since = *self.guards_since.get_or_insert(tick.situation.now);
         let has_renewed = tick.tenure.is_some_and(|tenure| tenure.until() >= since + HELD);
@@ -142,10 +167,16 @@ impl Duty {
             let state = Arming::Armed(standby);
             let next =
                 tick.record.map_or_else(|| first_record(cluster.me, epoch, state), |it| it.followed_by(epoch, state));
-            tick.write(&Succession { home: cluster.me, members, ..next });
+            write_record(tick, &Succession { home: cluster.me, members, ..next });
             self.is_binding = true;
         }
         Wish::Decide
+    }
+}
+
+fn write_record(tick: &mut Tick<'_>, next: &Succession) {
+    if let Err(violation) = tick.write(next) {
+        tick.effects.record_violation([&tick.id], violation);
     }
 }
 
@@ -154,13 +185,14 @@ const fn first_record(home: NodeId, epoch: Epoch, state: Arming) -> Succession {
     Succession { term, home, state, members: MovedData::new(), replaced: MovedData::new(), takeovers: Vec::new() }
 }
 
-/// Writes `Disarming`, and `Off` once that is chosen. An agent that finds `Off` on its disk needs no voter.
+/// Writes `Disarming`, and `Off` once that is chosen. A standby that gets the lease later reads a majority, so it finds
+/// one of the two instead of `Armed`. An agent that finds `Off` on its disk therefore needs no voter.
 fn disarm(tick: &mut Tick<'_>, record: &Succession) -> Wish {
     if let Some(epoch) = tick.epoch_to_write() {
         if record.state != Arming::Disarming || record.term.epoch != epoch {
-            tick.write(&record.followed_by(epoch, Arming::Disarming));
+            write_record(tick, &record.followed_by(epoch, Arming::Disarming));
         } else if tick.is_chosen() {
-            tick.write(&record.followed_by(epoch, Arming::Off));
+            write_record(tick, &record.followed_by(epoch, Arming::Off));
         }
     }
     Wish::Decide

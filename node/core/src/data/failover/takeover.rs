@@ -1,4 +1,12 @@
 //! Watches the silent home of one group at its standby, and takes over.
+//!
+//! **The lease keeps two writers apart** ([`Watch::take_over`]). The standby gets it only after the home's has expired,
+//! and by then the guards have frozen the home's containers. It promotes its copy only once `Taken` is chosen, so the
+//! home learns of the takeover before it can thaw them.
+//!
+//! **The waits keep a healthy home in its place** ([`Watch::update`]). After a failure of the whole network or a
+//! blackout, the lease has expired although the home is well. A takeover would then lose writes for nothing, so the
+//! home gets time to return first. A wait that is too short causes a needless takeover, and never a second writer.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -6,17 +14,18 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::invariant::Violation;
 use dunlin_gossip::model::{Arming, Home, Succession, Workload};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::Tick;
 use super::conditions::{MAX_TAKEOVERS, Unarmed, check_takeover, is_in_force};
 use super::visitors::lacks_live_entry;
+use super::{Situation, Tick, invariants};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
 use crate::data::homes::{all_homes, batch_of};
 use crate::data::moves::orders::order_promotion;
 use crate::lease::tenure::{Tenure, Tenures, Wish};
-use crate::lease::terms::{HELD, LEASE, RENEW, STOP_AHEAD};
+use crate::lease::terms::{HELD, LEASE, RENEW, STOP_AHEAD, ms};
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 
@@ -34,6 +43,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const INSPECTION_PAUSE: Duration = Duration::from_secs(2);
 /// The pause before a standby that cannot take over checks again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+
+// A standby that is cut off notices that before its watch could end.
+const _: () = assert!(ms(SILENCE) < ms(SHORTEST_WATCH));
+// A standby that notices the failure in time has watched and inspected its copy when the lease expires.
+const _: () = assert!(ms(SHORTEST_WATCH) < ms(LEASE) && ms(LATE_NEWS) < ms(LEASE));
+// Voters grant nothing for one lease after a blackout. The home then still has time to ask them first.
+const _: () = assert!(ms(PATIENCE) > ms(LEASE) + ms(RENEW));
 
 /// The time in which a majority has renewed this node's own leases without a gap. The node was not cut off in it.
 #[derive(Clone, Copy, Debug)]
@@ -60,8 +76,11 @@ impl Contact {
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
     booted: Instant,
+    /// When a majority last answered, or else when the watch began.
     heard_at: Instant,
+    /// True once a majority has answered.
     has_heard: bool,
+    /// The end of the time in which the home may return.
     not_before: Instant,
     inspect_at: Instant,
     /// The shell's last report on the copy, and when that came.
@@ -89,54 +108,35 @@ impl Watch {
         self.copy = Some((copy, now));
     }
 
-    /// Returns none if this node is not the standby, or the home is well. A host that shuts down begins no takeover.
+    /// Takes the watch as far as it can go now. Returns none if this node is not the standby, or the home is well.
     pub(super) fn update(&mut self, tick: &mut Tick<'_>, contact: Contact, is_shutdown: bool) -> Option<Wish> {
         let cluster = tick.situation.cluster;
         let now = tick.situation.now;
         let record = tick.record.filter(|record| record.standby() == Some(cluster.me))?;
-        let is_alive = cluster.gossip.member_state(record.home) == Some(MemberState::Alive);
-        let is_well = is_alive && cluster.view.faults_of(record.home).next().is_none();
-        if is_well || (is_shutdown && record.state == Arming::Armed(cluster.me)) || !is_in_force(cluster.view, record) {
+        if !is_takeover_wanted(cluster, record, is_shutdown) {
             give_back(tick, record);
             return None;
         }
+
+        // Membership only suspects the home. The voters know for how long it has not renewed the lease.
         let idle = tick.tenure.and_then(|tenure| tenure.idle_for(now));
-        let mut is_late = false;
-        if let Some(idle) = idle
-            && !core::mem::replace(&mut self.has_heard, true)
-        {
-            if now.since(contact.since) > idle {
-                self.not_before = now;
-                self.inspect_at = now;
-            } else {
-                is_late = idle > LATE_NEWS;
-            }
-        }
-        if (is_late || now.since(self.heard_at) > SILENCE) && !planted(Bug::StandbyImpatient) {
-            self.not_before = now + PATIENCE;
-        }
+        self.wait_if_cut_off(idle, contact, now);
         let Some(tenure) = tick.tenure else { return Some(Wish::Watch) };
         self.heard_at = self.heard_at.max(tenure.heard_at().unwrap_or(Instant::ZERO));
         let Some(idle) = idle else {
+            // A node that has just got the lease asks the voters anew. It keeps the lease while it waits for them.
             return Some(if self.is_willing { Wish::Decide } else { Wish::Watch });
         };
-        if self.inspect_at <= now && idle >= SHORTEST_WATCH {
-            self.inspect_at = now + INSPECTION_PAUSE;
-            tick.effects.copy_commands.push(CopyCommand::Inspect(tick.id));
-            if self.copy.is_none() {
-                tick.effects.copy_commands.push(CopyCommand::PrepareStarts(list_workloads(cluster, record)));
-            }
-        }
-        let mut free_at = self.not_before.max(now + LEASE.saturating_sub(idle));
-        // A home that has fed the copy since this node's boot did not lose power together with it.
-        if !matches!(self.copy, Some((Some(CopyAtRest { was_fed: true, .. }), _))) {
-            free_at = free_at.max(self.booted + PATIENCE);
-        }
+
+        self.inspect_copy(tick, record, idle);
+        let free_at = self.find_end_of_wait(idle, now);
         if now < free_at || self.copy.is_none() {
+            // This node does not request the lease yet, so that a home which returns finds it free.
             self.is_willing = false;
             tick.wake_at(free_at);
             return Some(Wish::Watch);
         }
+
         match self.take_over(tick, record, idle) {
             Ok(()) => Some(Wish::Decide),
             Err(why) => {
@@ -146,33 +146,107 @@ impl Watch {
         }
     }
 
-    /// Takes the next step: it requests the lease, writes `Taken`, and orders the promotion once that is chosen.
+    /// Gives the home more time if this node has been cut off from the voters too. The whole network may have failed,
+    /// and the home may return a little later than this node.
+    fn wait_if_cut_off(&mut self, idle: Option<Duration>, contact: Contact, now: Instant) {
+        let mut is_late = false;
+        if let Some(idle) = idle
+            && !self.has_heard
+        {
+            self.has_heard = true;
+            if now.since(contact.since) > idle {
+                // The voters have renewed this node's own leases ever since the home fell silent. That proves what the
+                // shortest watch would.
+                self.not_before = now;
+                self.inspect_at = now;
+            } else {
+                is_late = idle > LATE_NEWS;
+            }
+        }
+
+        let is_silent = now.since(self.heard_at) > SILENCE;
+        if (is_late || is_silent) && !planted(Bug::StandbyImpatient) {
+            self.not_before = now + PATIENCE;
+        }
+    }
+
+    /// Asks the shell for the age of the copy, and has the starts prepared. That changes no data and creates no
+    /// container, so it is safe while the home still runs.
+    fn inspect_copy(&mut self, tick: &mut Tick<'_>, record: &Succession, idle: Duration) {
+        let Situation { cluster, now, .. } = tick.situation;
+        if now < self.inspect_at || idle < SHORTEST_WATCH {
+            return;
+        }
+        self.inspect_at = now + INSPECTION_PAUSE;
+        tick.effects.copy_commands.push(CopyCommand::Inspect(tick.id));
+        if self.copy.is_none() {
+            tick.effects.copy_commands.push(CopyCommand::PrepareStarts(list_workloads(cluster, record)));
+        }
+    }
+
+    /// When this node may request the lease: the home's grants have expired, and it has had its time to return.
+    fn find_end_of_wait(&self, idle: Duration, now: Instant) -> Instant {
+        let grants_expire_at = now + LEASE.saturating_sub(idle);
+        let end = self.not_before.max(grants_expire_at);
+        // A home that has fed the copy since this node's boot did not lose power together with it.
+        let was_fed = matches!(self.copy, Some((Some(CopyAtRest { was_fed: true, .. }), _)));
+        if was_fed { end } else { end.max(self.booted + PATIENCE) }
+    }
+
+    /// Takes the next step of a takeover. Each one plans the promotion anew, because the records may have changed.
     fn take_over(&mut self, tick: &mut Tick<'_>, record: &Succession, idle: Duration) -> Result<(), String> {
-        let me = tick.situation.cluster.me;
+        // 1. Request the lease, but only if a promotion could follow. A standby that holds it keeps the home frozen.
         if !self.is_willing {
             self.plan_promotion(tick, record, idle)?;
             self.is_willing = true;
         }
+
+        // 2. Wait for the lease, and for a majority's answers under it. The lease proves that the home's containers are
+        //    frozen or dead. The answers prove that `record` is current: the home has not disarmed the group unseen.
         let Some(epoch) = tick.epoch_to_write() else { return Ok(()) };
+
+        // 3. Write `Taken`. The home can still override that, so nothing starts yet.
         if record.term.epoch != epoch {
             self.plan_promotion(tick, record, idle)?;
-            tick.write(&record.followed_by(epoch, Arming::Taken(me)));
-        } else if tick.is_chosen() {
+            let taken = record.followed_by(epoch, Arming::Taken(tick.situation.cluster.me));
+            return tick.write(&taken).map_err(|violation| violation.to_string());
+        }
+
+        // 4. Promote once `Taken` is chosen. Each later holder of the lease reads it, so the home thaws nothing.
+        if tick.is_chosen() {
             let order = self.plan_promotion(tick, record, idle)?;
-            let mut next = Succession { home: me, ..record.followed_by(epoch, Arming::Off) };
-            next.replaced = core::mem::take(&mut next.members);
-            next.takeovers.push(tick.wall);
-            next.takeovers.drain(..next.takeovers.len().saturating_sub(MAX_TAKEOVERS));
-            tick.write(&next);
-            tick.effects.batch.extend(order);
+            self.promote(tick, record, order).map_err(|violation| violation.to_string())?;
         }
         Ok(())
+    }
+
+    /// Ends a takeover with one write: the order of the promotion, and the value `Off`. That value names the replaced
+    /// data, so it bars the old home as `Taken` did, until that node has the new homes.
+    fn promote(&self, tick: &mut Tick<'_>, taken: &Succession, order: Batch) -> Result<(), Violation> {
+        let Situation { cluster, now, .. } = tick.situation;
+        invariants::check_loss(self.find_copy(now).map(|(_, age)| age), tick.tenure, now)?;
+
+        let mut next = Succession { home: cluster.me, ..taken.followed_by(taken.term.epoch, Arming::Off) };
+        next.replaced = core::mem::take(&mut next.members);
+        next.takeovers.push(tick.wall);
+        next.takeovers.drain(..next.takeovers.len().saturating_sub(MAX_TAKEOVERS));
+        tick.write(&next)?;
+        tick.effects.batch.extend(order);
+        Ok(())
+    }
+
+    /// The whole copy that the shell has last reported, with its present age.
+    fn find_copy(&self, now: Instant) -> Option<(&CopyAtRest, Duration)> {
+        let (copy, reported_at) = self.copy.as_ref()?;
+        copy.as_ref().map(|copy| (copy, copy.age.saturating_add(now.since(*reported_at))))
     }
 
     /// The order that makes this node's copy the data, or why there must be none.
     fn plan_promotion(&self, tick: &Tick<'_>, record: &Succession, idle: Duration) -> Result<Batch, String> {
         let cluster = tick.situation.cluster;
         let view = cluster.view;
+
+        // The lease fences only the data that the home has armed.
         let changed = "the data or its standby has changed";
         let group = view.data_groups().get(&tick.id).filter(|group| group.home == record.home).ok_or(changed)?;
         let standby = check_takeover(view, group).map_err(|why| why.to_string())?;
@@ -185,8 +259,8 @@ impl Watch {
         }
 
         let volume = record.members.keys().next().ok_or(changed)?.clone();
-        let Some((Some(copy), reported_at)) = &self.copy else { return Err("it has no whole copy".to_string()) };
-        let age = copy.age.saturating_add(tick.situation.now.since(*reported_at));
+        let (copy, age) = self.find_copy(tick.situation.now).ok_or("it has no whole copy")?;
+        // The home has written for at most one lease after its last renewal. The rest of `idle` has lost nothing.
         let loss = age.saturating_sub(idle);
         if loss > MAX_LOSS && !planted(Bug::StandbyIgnoresLag) {
             return Err(format!("its copy may lack {} s of writes", loss.as_secs()));
@@ -195,9 +269,11 @@ impl Watch {
         let held = copy.roots.clone();
         let promotion = Promotion { volume, to: cluster.me, group: tick.id, held, without: [].into() };
         let (order, warnings) = order_promotion(cluster, &promotion, tick.wall).map_err(|why| why.to_string())?;
+        // No operator is there to accept a warning.
         warnings.into_iter().next().map_or(Ok(order), Err)
     }
 
+    /// Gives the lease and the takeover up for a while, so that the home can return. Logs only the first refusal.
     fn refuse(&mut self, tick: &mut Tick<'_>, record: &Succession, why: String) {
         self.is_willing = false;
         self.not_before = tick.situation.now + REFUSAL_PAUSE;
@@ -208,6 +284,15 @@ impl Watch {
             tick.effects.events.push(DesiredEvent::TakeoverRefused { volumes, home, why });
         }
     }
+}
+
+/// True if the home seems down or reports a fault, and still has the data. A host that shuts down completes a takeover,
+/// but begins none.
+fn is_takeover_wanted(cluster: Snapshot<'_>, record: &Succession, is_shutdown: bool) -> bool {
+    let is_alive = cluster.gossip.member_state(record.home) == Some(MemberState::Alive);
+    let is_well = is_alive && cluster.view.faults_of(record.home).next().is_none();
+    let has_begun = record.state != Arming::Armed(cluster.me);
+    !is_well && (has_begun || !is_shutdown) && is_in_force(cluster.view, record)
 }
 
 /// The workloads that a takeover would start.
@@ -240,6 +325,6 @@ fn give_back(tick: &mut Tick<'_>, record: &Succession) {
     let view = tick.situation.cluster.view;
     let has_arrived = record.members.iter().all(|(name, since)| view.is_home_of(view.me(), name, *since));
     if (has_arrived || matches!(record.state, Arming::Taken(_))) && !tick.must_wait {
-        tick.write(&record.followed_by(record.term.epoch, Arming::Off));
+        let _is_tried_again = tick.write(&record.followed_by(record.term.epoch, Arming::Off));
     }
 }

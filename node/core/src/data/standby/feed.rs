@@ -210,7 +210,7 @@ impl Feed {
     }
 
     pub(super) fn on_unguarded(&mut self, why: &str, now: Instant) {
-        self.set_concern(Concern::Unguarded, Some(format!("a container cannot be guarded: {why}")));
+        self.set_concern(Concern::Unguarded, Some(why.to_string()));
         self.survey_at = now + SURVEY_PAUSE;
     }
 
