@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use apply::Applier;
 use deletions::{Deletions, Position};
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
+use dunlin_gossip::invariant::Invariant::WholeState;
 use dunlin_gossip::model::{Receipt, VolumeName};
 use journal::{JournalReader, JournalWriter, Record};
 use ledger::Ledger;
@@ -302,6 +303,7 @@ impl GroupCopy {
         let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
         let _files = self.take_files();
         let stagings = lock(&self.ledger).stagings.clone();
+        // The cut goes first, so that a crash leaves no half-deleted files that pass for a whole copy.
         self.forget_cut(stagings.clone())?;
         stagings.iter().try_for_each(|path| staging::discard(path))?;
         self.forget_cut(Vec::new())
@@ -472,6 +474,7 @@ impl GroupCopy {
             return Err(CopyError::Busy);
         }
         let ledger = lock(&self.ledger).clone();
+        WholeState.check(ledger.unapplied.is_empty(), "the files have each cut of a journal that is emptied")?;
         files.sync(&ledger.stagings)?;
         let epoch = ledger.epoch + 1;
         self.replace_ledger(Ledger { epoch, unapplied: 0..0, ..ledger })?;

@@ -100,6 +100,9 @@ pub enum CopyError {
     /// The finished copy is gone.
     #[error("the copy in {0:?} is gone")]
     Lost(PathBuf),
+    /// The next step would break an invariant.
+    #[error(transparent)]
+    Invariant(#[from] dunlin_gossip::invariant::Violation),
     /// [`Progress::cancel`](crate::Progress::cancel) was called.
     #[error("the copy was cancelled")]
     Cancelled,

@@ -9,9 +9,11 @@
 //! | [`verdict`] | whether a home's cuts may replace the copy, and when no node needs it |
 //! | `history` | which points are saved, set aside and deleted |
 //! | `retention` | how long a point is kept |
+//! | `invariants` | whether the chosen operation is safe |
 
 mod disk;
 mod history;
+mod invariants;
 mod retention;
 pub mod verdict;
 
@@ -155,7 +157,7 @@ impl Holder {
         wall: Wall,
     ) -> ControlFlow<Result<(), MoveFailure>, Operation> {
         let result = self.error.clone().map_or(Ok(()), |error| Err(error.failure));
-        // A history that cannot grow still has to shrink.
+        // A failure ends the way, so no deletion follows a failed save. But a history that cannot grow has to shrink.
         if result.is_err() && self.goal != Goal::KeepHistory && !planted(Bug::FailedSaveIgnored) {
             return ControlFlow::Break(result);
         }
@@ -163,7 +165,9 @@ impl Holder {
         let next = self.plan(view, disk, wall).map(|plan| plan.into_iter().find(|it| !self.tried.contains(it)));
         match next {
             Ok(Some(operation)) => {
-                debug_assert!(disk.state().allows(&operation), "{operation:?} for {self:?} in {disk:?}");
+                if let Err(violation) = self.check_operation(view, disk, &operation) {
+                    return ControlFlow::Break(Err(MoveFailure::Permanent(violation.to_string())));
+                }
                 self.tried.push(operation.clone());
                 ControlFlow::Continue(operation)
             }
@@ -186,25 +190,13 @@ impl Holder {
             (Goal::Retire { keeps_last }, Some(view)) => plan_retirement(view, group, disk, *keeps_last),
             (Goal::UndoDeletion(id), _) => history::plan_undo(disk, *id),
             (Goal::Promote { id, since, roots, is_rebuilt }, _) => {
-                let is_held = |(name, since): (&VolumeName, &Hlc)| {
-                    let Some(root) = disk.find_root(name) else { return false };
-                    root.since == *since
-                        || (root.since < *since && view.is_some_and(|it| it.is_promotable(name, root.since)))
-                };
-                if !roots.iter().all(is_held) {
-                    return Err(lacks_cut());
-                }
                 let seal = Seal { id: *id, group, renewed: Some(*since), in_the_way: InTheWay::IsRenamed };
                 let source = if *is_rebuilt { GroupId(id.0) } else { group };
-                [Operation::Settle, Operation::Seal(seal, source, roots.keys().cloned().collect())].into()
+                plan_promotion(view, disk, seal, source, roots)?
             }
             (Goal::Restore { id, since, history }, _) => {
-                let roots: Vec<VolumeName> = disk.cut.as_ref().ok_or_else(lacks_cut)?.roots.keys().cloned().collect();
                 let seal = Seal { id: *id, group, renewed: Some(*since), in_the_way: InTheWay::IsDeleted };
-                let rollback = view.and_then(|view| view.find_rollback(&roots));
-                let save = Operation::SaveData(*history, roots.clone(), PointKind::Last, rollback);
-                // With its marks the data stays protected whatever its size, and no point counts as a fork.
-                [save, Operation::InheritMarks, Operation::Seal(seal, group, roots)].into()
+                plan_restore(view, disk, seal, *history)?
             }
             (Goal::Install(data), _) => plan_installation(disk, data)?,
             (Goal::Abandon(id), _) if id.0 == group.0 => unseal(disk).chain([Operation::Clear]).collect(),
@@ -237,6 +229,29 @@ fn unseal(disk: &Inventory) -> impl Iterator<Item = Operation> {
     (disk.state() == State::Sealed).then_some(Operation::Unseal(None)).into_iter()
 }
 
+/// Applies the journal, so that the files are the last whole cut, and then seals them. A copy of data that the home has
+/// since replaced is refused, because it would undo that choice.
+fn plan_promotion(view: Option<&View>, disk: &Inventory, seal: Seal, source: GroupId, roots: &MovedData) -> Plan {
+    let is_held = |(name, since): (&VolumeName, &Hlc)| {
+        let Some(root) = disk.find_root(name) else { return false };
+        root.since == *since || (root.since < *since && view.is_some_and(|it| it.is_promotable(name, root.since)))
+    };
+    if !roots.iter().all(is_held) {
+        return Err(lacks_cut());
+    }
+    Ok([Operation::Settle, Operation::Seal(seal, source, roots.keys().cloned().collect())].into())
+}
+
+/// Saves the present data before it seals the copy of a point, because the installation deletes that data.
+fn plan_restore(view: Option<&View>, disk: &Inventory, seal: Seal, history: GroupId) -> Plan {
+    let roots: Vec<VolumeName> = disk.cut.as_ref().ok_or_else(lacks_cut)?.roots.keys().cloned().collect();
+    let rollback = view.and_then(|view| view.find_rollback(&roots));
+    let save = Operation::SaveData(history, roots.clone(), PointKind::Last, rollback);
+    // With its marks the data stays protected whatever its size, and no point counts as a fork.
+    Ok([save, Operation::InheritMarks, Operation::Seal(seal, seal.group, roots)].into())
+}
+
+/// Deletes a copy that no node needs, once a point has its cut. Files without a cut are no state of anything.
 fn plan_retirement(view: &View, group: GroupId, disk: &Inventory, keeps_last: bool) -> Vec<Operation> {
     let Some(kind) = verdict::judge_retirement(view, group, disk.cut.as_ref()) else { return Vec::new() };
     if !disk.has_files {
@@ -247,8 +262,11 @@ fn plan_retirement(view: &View, group: GroupId, disk: &Inventory, keeps_last: bo
     unseal(disk).chain(needs_point.then_some(Operation::SaveCut(kind))).chain([Operation::Clear]).collect()
 }
 
+/// Puts sealed roots in their places, and forgets their cut last. A seal counts only if it has the stamp of the new
+/// home, so no copy of an earlier order becomes the data.
 fn plan_installation(disk: &Inventory, data: &MovedData) -> Plan {
     let mut plan = Vec::new();
+    // A root that is not installed would be lost with the cut.
     if disk.cut.as_ref().is_some_and(|cut| cut.roots.keys().any(|name| !data.contains_key(name))) {
         plan.push(Operation::SaveCut(PointKind::Last));
     }
@@ -275,6 +293,7 @@ fn plan_installation(disk: &Inventory, data: &MovedData) -> Plan {
     Ok(plan)
 }
 
+/// Takes old data out of its place, once points have it and this node's last cut. It becomes the base of the next copy.
 fn plan_release(view: &View, group: GroupId, disk: &Inventory, roots: &[VolumeName], needs_point: bool) -> Plan {
     if disk.seals.values().any(|seal| !seal.is_installed && view.moves().contains_key(&seal.id)) {
         return Err(MoveFailure::Transient("other data of its group is arriving".to_string()));

@@ -151,6 +151,7 @@ pub fn choose_copy(
 
     let volume = volume.clone();
     let seconds = newest.age.as_secs();
+    // An operator's promotion takes no lease, so nothing freezes a home that still reaches the majority.
     if group.is_some_and(|(id, group)| is_outvoted(view, voters, id, group)) && !planted(Bug::OutvotedPromotes) {
         return Err(VolumeRejection::Outvoted { volume, home: home_name(view, home), seconds }.into());
     }
@@ -172,6 +173,7 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
     let view = cluster.view;
     let from = home_of(view, volume)?.node;
     let is_current = view.group_of(volume).is_some_and(|(_, group)| group.state == CopyState::Current);
+    // A healthy home can move its data instead, which loses nothing.
     // A node that has just booted counts every node as up.
     let is_up = view.is_up(from) && !cluster.gossip.roster().is_removed(from);
     if is_current && is_up && view.faults_of(from).next().is_none() {

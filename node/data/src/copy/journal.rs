@@ -44,6 +44,8 @@ pub(super) struct JournalWriter {
     checksum: blake3::Hasher,
     buffer: Vec<u8>,
     length: u64,
+    /// The length at the last sync.
+    synced: u64,
     /// The length and the checksum at the last gap since the last cut.
     gap: Option<(u64, blake3::Hasher)>,
 }
@@ -59,12 +61,18 @@ impl JournalWriter {
             checksum: begin_checksum(epoch),
             buffer: Vec::new(),
             length: 0,
+            synced: 0,
             gap: None,
         })
     }
 
     pub(super) const fn length(&self) -> u64 {
         self.length + self.buffer.len() as u64
+    }
+
+    /// True if a crash would keep the journal up to this offset.
+    pub(super) const fn is_durable(&self, offset: u64) -> bool {
+        offset <= self.synced
     }
 
     pub(super) fn append(&mut self, record: &Record, payload: &[u8]) -> Result<(), CopyError> {
@@ -100,7 +108,9 @@ impl JournalWriter {
         self.buffer = self.checksum.finalize().as_bytes().to_vec();
         self.write_buffer()?;
         self.checksum = begin_checksum(self.epoch);
-        self.file.sync_data().at(&self.path)
+        self.file.sync_data().at(&self.path)?;
+        self.synced = self.length;
+        Ok(())
     }
 
     fn write_buffer(&mut self) -> Result<(), CopyError> {

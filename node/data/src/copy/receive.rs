@@ -10,6 +10,7 @@ use std::thread::{Builder, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::hash::mix;
+use dunlin_gossip::invariant::Invariant::DurableCut;
 use dunlin_gossip::model::Receipt;
 use dunlin_gossip::time::Wall;
 
@@ -353,8 +354,8 @@ impl<'a> Receiver<'a> {
         self.number = Some(number);
         self.journal_root = None;
         self.has_barrier = false;
-        let history_error = self.copy.history_error();
-        self.reply(&Reply::Committed { history_error })?;
+        self.acknowledge(number)?;
+
         // While a point is being saved, the cuts wait in the journal.
         let is_held = lock(&self.copy.deletions).holds_cuts() && self.journal.length() <= MAX_JOURNAL;
         if !is_held
@@ -370,6 +371,16 @@ impl<'a> Receiver<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Tells the sender that the copy has a cut. The home counts its writes as safe from then on.
+    fn acknowledge(&mut self, number: u64) -> Result<(), CopyError> {
+        let ledger = lock(&self.copy.ledger);
+        let has_cut = ledger.cut.as_ref().is_some_and(|cut| cut.number == number);
+        let is_synced = self.journal.is_durable(ledger.unapplied.end);
+        drop(ledger);
+        DurableCut.check(has_cut && is_synced, "a cut is on the disk before it is acknowledged")?;
+        self.reply(&Reply::Committed { history_error: self.copy.history_error() })
     }
 
     fn describe(&mut self, path: &Path, blocks: &Range<u32>, block_size: u64) -> Result<(), CopyError> {

@@ -5,6 +5,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::invariant::Invariant::WholeBackups;
+use dunlin_gossip::invariant::Violation;
 use dunlin_gossip::model::{GroupId, StoredPoint};
 
 use super::summary::Catalog;
@@ -35,6 +37,7 @@ pub struct Stored {
 pub fn plan_deletions(stored: Stored, ids: &[String], live: &BTreeSet<GroupId>, sweeps: bool) -> Vec<Deletion> {
     let Stored { catalog, points } = stored;
     let mut plan = Vec::from_iter((sweeps || !ids.is_empty()).then(|| Deletion::Backups(ids.to_vec())));
+    // A backup that cannot be read may name any point.
     if catalog.unreadable.iter().any(|id| !ids.contains(id)) {
         return plan;
     }
@@ -64,7 +67,24 @@ pub fn plan_deletions(stored: Stored, ids: &[String], live: &BTreeSet<GroupId>, 
     if planted(Bug::PointsGoBeforeBackup) {
         plan.reverse();
     }
-    plan
+    if check_plan(&catalog, &plan).is_ok() { plan } else { Vec::new() }
+}
+
+/// Asserts that each backup has its points, wherever the plan is interrupted.
+fn check_plan(catalog: &Catalog, plan: &[Deletion]) -> Result<(), Violation> {
+    let mut named = catalog.list_points(&[]);
+    for deletion in plan {
+        let is_named = match deletion {
+            Deletion::Backups(ids) => {
+                named = catalog.list_points(ids);
+                false
+            }
+            Deletion::Points(group, ids) => named.get(group).is_some_and(|it| ids.iter().any(|id| it.contains(id))),
+            Deletion::Repository(group) => named.contains_key(group),
+        };
+        WholeBackups.check(!is_named, "no backup names a point that goes")?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -101,6 +121,14 @@ mod tests {
         let ids = vec!["backup".to_owned()];
         let plan = plan_deletions(store(&[own("named", 100)]), &ids, &[].into(), false);
         assert_eq!(plan, [Deletion::Backups(ids), Deletion::Repository(GROUP)]);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "WholeBackups")]
+    fn plan_that_deletes_a_repository_before_its_backup_panics() {
+        let plan = [Deletion::Repository(GROUP), Deletion::Backups(vec!["backup".to_owned()])];
+        let _ = check_plan(&store(&[own("named", 100)]).catalog, &plan);
     }
 
     #[test]

@@ -16,6 +16,8 @@ use crate::view::mounts::is_within;
 /// The time between two points of a group that changes.
 const INTERVAL: Duration = Duration::from_hours(1);
 
+/// Saves before it deletes: the points that are due, then the forks, and only then the expiry. Without a view, nothing
+/// expires, because only the published lineage tells a fork from an ancestor.
 pub(super) fn plan_upkeep(view: Option<&View>, disk: &Inventory, wall: Wall, needs_room: bool) -> Vec<Operation> {
     let HeldHistory { points, ages, has_unsaved_deletion, .. } = &disk.history;
     let mut plan = Vec::new();
@@ -69,6 +71,7 @@ pub(super) fn plan_deletion(view: Option<&View>, disk: &Inventory, id: &str) -> 
     plan
 }
 
+/// Deletes the points of a volume that an operator has removed. A point that also has data in use stays.
 pub(super) fn plan_purge(view: &View, disk: &Inventory, removed: &VolumeName) -> Vec<Operation> {
     let has = |point: &Point, name: &VolumeName| point.volumes.iter().any(|root| is_within(&name.0, &root.0));
     let is_unused = |point: &&Point| has(point, removed) && !view.volumes().keys().any(|name| has(point, name));

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{HeldCut, HeldRoot};
+use super::{HeldCut, HeldRoot, invariants};
 use crate::data::failover::conditions::find_successor;
 use crate::view::View;
 use crate::view::moves::Stage;
@@ -49,7 +49,7 @@ impl OfferedData {
         self.lineage = mark.unwrap_or_default().continue_on(branch);
     }
 
-    fn read_mark(&self) -> Mark {
+    pub(super) fn read_mark(&self) -> Mark {
         self.lineage.mark_at(self.mark.unwrap_or(0))
     }
 }
@@ -83,6 +83,7 @@ pub fn judge_offer(
     roots: &[OfferedData],
     held: Option<&HeldCut>,
 ) -> Verdict {
+    // A former home may not know yet that it is one. Its cuts would overwrite those of the present data.
     let is_replaced =
         |root: &&OfferedData| view.volumes().contains_key(&root.name) && !view.is_home_of(from, &root.name, root.since);
     if let Some(root) = roots.iter().find(is_replaced).filter(|_| !planted(Bug::OldHomeFeeds)) {
@@ -92,6 +93,8 @@ pub fn judge_offer(
     if find_successor(view, from, &names).is_some() {
         return Verdict::NotNow("another node has taken that data over".to_string());
     }
+
+    // A copy that is about to become the data must not change.
     let orders = || view.moves().values().filter(|order| order.group == group && order.to == view.me());
     let is_open = |order: &&MoveOrder| match view.stage_of(order) {
         Stage::AtSource => order.state == MoveState::Wanted,
@@ -101,6 +104,7 @@ pub fn judge_offer(
     if orders().filter(is_open).any(|order| order.kind != MoveKind::Move || view.stage_of(order) != Stage::AtSource) {
         return Verdict::NotNow("it is becoming the home of that data".to_string());
     }
+
     let is_standby = view.data_groups().get(&group).is_some_and(|it| it.home == from && it.standby == Some(view.me()));
     if !is_standby && !orders().filter(is_open).any(|order| order.from == from) {
         return Verdict::NotNow("it expects no copy of that data".to_string());
@@ -108,7 +112,15 @@ pub fn judge_offer(
     if view.awaits_release(view.me(), roots.iter().map(|root| &root.name)) {
         return Verdict::NotNow("it saves its old data first, once the services are ready".to_string());
     }
-    held.map_or(Verdict::Accept { last_point: None }, |held| compare_with_copy(view, group, roots, held))
+
+    let verdict = held.map_or(Verdict::Accept { last_point: None }, |held| compare_with_copy(view, group, roots, held));
+    if let Verdict::Accept { last_point } = verdict {
+        let unsaved = if last_point.is_none() { held } else { None };
+        if let Err(violation) = invariants::check_stream(view, from, roots, unsaved) {
+            return Verdict::NotNow(violation.to_string());
+        }
+    }
+    verdict
 }
 
 /// Judges whether offered data continues the last cut, may replace it, or is an older state of it.

@@ -250,6 +250,7 @@ impl Step<'_> {
             Phase::Waiting(at) if at <= self.now && is_target_up && self.cluster.gossip.is_synced() => self.start(),
             Phase::Waiting(_) | Phase::Failed(_) => Ok(()),
             _ if !is_target_up => Err(MoveFailure::Transient(format!("{} is down", node_name(view, self.order.to)))),
+            // A takeover that has not seen the new homes would conflict with them.
             Phase::CaughtUp if is_contested && !is_restore(self.order) => Ok(()),
             Phase::Sealed if is_contested => Ok(()),
             // A paused container cannot shut down cleanly.
@@ -381,6 +382,9 @@ impl Step<'_> {
     }
 
     /// Writes the new homes, with the order that names all of them.
+    ///
+    /// The target has sealed a cut from after the services' end, and their starts are barred until this write is on the
+    /// disk. So the new home lacks no write of this node. Data that has joined since has no sealed copy.
     fn hand_over(&mut self) -> Result<(), MoveFailure> {
         let members = self.checked_set()?.members;
         if members != self.run.sent {

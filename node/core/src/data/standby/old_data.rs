@@ -360,6 +360,8 @@ impl OldDataKeeper {
 }
 
 impl Task {
+    /// The next step with old data: compare it, save it, and release it. It waits until the services have been ready at
+    /// the new home for a while, because an operator may want to return to this data until then.
     fn choose_step(&mut self, view: &View, old: &OldData, now: Instant) -> Option<OldDataStep> {
         let members = view.old_members(old);
         // The record may have arrived before the new homes.
@@ -383,7 +385,9 @@ impl Task {
             (Fate::Left, _) => (!is_home).then(|| OldDataStep::Find(members.keys().cloned().collect())),
             _ if !may_act => None,
             _ if planted(Bug::OldDataDroppedUnsaved) => Some(OldDataStep::Discard(roots)),
+            // The record names the point, so the problem stays listed after the data has left its place.
             (_, Some(_)) => Some(OldDataStep::Release(roots)),
+            // The disk has no room for a point, and the last step has proved that the new home has all these writes.
             (Fate::Point, None) if is_proven && can_spare(view, old) => Some(OldDataStep::Discard(roots)),
             (_, None) if needs_proof && old.base.is_some() => Some(OldDataStep::Compare(roots, old.receipt)),
             (Fate::Point, None) => save(PointKind::Last),
