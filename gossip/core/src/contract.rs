@@ -306,28 +306,19 @@ pub enum PeerChange {
     },
 }
 
-/// The state of a member, as seen by this node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum MemberState {
-    /// The member replies to probes.
-    Alive,
-    /// The member does not reply, or its host refuses packets. It keeps its replicas, but DNS answers omit them.
-    Suspect,
-    /// The member is considered dead, and other nodes take over its replicas.
-    Down,
-    /// The member announced that it left.
-    Left,
-}
-
-impl fmt::Display for MemberState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Alive => "alive",
-            Self::Suspect => "suspect",
-            Self::Down => "down",
-            Self::Left => "left",
-        })
+crate::word_enum! {
+    /// The state of a member, as seen by this node.
+    #[derive(PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    pub enum MemberState {
+        /// The member replies to probes.
+        "alive" => Alive,
+        /// The member does not reply, or its host refuses packets. It keeps its replicas, but DNS answers omit them.
+        "suspect" => Suspect,
+        /// The member is considered dead, and other nodes take over its replicas.
+        "down" => Down,
+        /// The member announced that it left.
+        "left" => Left,
     }
 }
 
@@ -362,16 +353,18 @@ pub struct Notice {
     pub text: String,
 }
 
-/// The severity of a notice.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum NoticeLevel {
-    /// For information only.
-    Info,
-    /// An operator should check this.
-    Warn,
-    /// Something does not work.
-    Error,
+crate::word_enum! {
+    /// The severity of a notice.
+    #[derive(PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    pub enum NoticeLevel {
+        /// For information only.
+        "info" => Info,
+        /// An operator should check this.
+        "warn" => Warn,
+        /// Something does not work.
+        "error" => Error,
+    }
 }
 
 /// Initial state that many nodes in one process share, as in the simulator. Cloning is cheap, and unchanged data is

@@ -40,3 +40,4 @@ mod tests;
 pub mod time;
 pub mod trust;
 pub mod wire;
+mod words;

@@ -56,59 +56,34 @@ impl fmt::Debug for AllocId {
     }
 }
 
-/// The lifecycle phase of an allocation.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum Phase {
-    /// Claimed, but not yet passed to the driver.
-    Pending,
-    /// The driver is starting it.
-    Starting,
-    /// It runs, and either has no health check or has not passed it yet.
-    Running,
-    /// Its health check passes.
-    Healthy,
-    /// Its health check fails.
-    Unhealthy,
-    /// The driver is stopping it.
-    Stopping,
-    /// It exited successfully and is not restarted.
-    Exited,
-    /// It failed and is not restarted.
-    Failed,
+crate::word_enum! {
+    /// The lifecycle phase of an allocation.
+    #[derive(PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    pub enum Phase {
+        /// Claimed, but not yet passed to the driver.
+        "pending" => Pending,
+        /// The driver is starting it.
+        "starting" => Starting,
+        /// It runs, and either has no health check or has not passed it yet.
+        "running" => Running,
+        /// Its health check passes.
+        "healthy" => Healthy,
+        /// Its health check fails.
+        "unhealthy" => Unhealthy,
+        /// The driver is stopping it.
+        "stopping" => Stopping,
+        /// It exited successfully and is not restarted.
+        "exited" => Exited,
+        /// It failed and is not restarted.
+        "failed" => Failed,
+    }
 }
 
 impl Phase {
-    /// All phases, in lifecycle order.
-    pub const ALL: [Self; 8] = [
-        Self::Pending,
-        Self::Starting,
-        Self::Running,
-        Self::Healthy,
-        Self::Unhealthy,
-        Self::Stopping,
-        Self::Exited,
-        Self::Failed,
-    ];
-
     /// True while the claim is valid, so that this node is responsible for the replica.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Pending | Self::Starting | Self::Running | Self::Healthy | Self::Unhealthy)
-    }
-
-    /// The name of the phase in all output.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Healthy => "healthy",
-            Self::Unhealthy => "unhealthy",
-            Self::Stopping => "stopping",
-            Self::Exited => "exited",
-            Self::Failed => "failed",
-        }
     }
 }
 

@@ -11,27 +11,17 @@ use super::{Lineages, MovedData, StackName, VolumeName};
 use crate::id::NodeId;
 use crate::time::Wall;
 
-/// How well data is protected.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ProtectionLevel {
-    /// It has one copy.
-    Off,
-    /// Another node has a second copy and its history. An operator can make that node the home.
-    Standby,
-    /// The standby takes over by itself.
-    Failover,
-}
-
-impl ProtectionLevel {
-    /// The word for it in commands and files.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Standby => "standby",
-            Self::Failover => "failover",
-        }
+crate::word_enum! {
+    /// How well data is protected.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum ProtectionLevel {
+        /// It has one copy.
+        "off" => Off,
+        /// Another node has a second copy and its history. An operator can make that node the home.
+        "standby" => Standby,
+        /// The standby takes over by itself.
+        "failover" => Failover,
     }
 }
 

@@ -46,33 +46,21 @@ impl Default for Job {
     }
 }
 
-/// The kind of a service: its [`Mode`] without the settings.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ServiceKind {
-    /// Keeps a fixed number of replicas running.
-    #[default]
-    Service,
-    /// Keeps one replica running on each node.
-    Global,
-    /// Runs to completion.
-    Job,
-    /// Runs to completion on each node.
-    GlobalJob,
-    /// Runs to completion on a schedule.
-    Cron,
-}
-
-impl ServiceKind {
-    /// The name of the kind in tables and names.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Service => "service",
-            Self::Global => "global",
-            Self::Job => "job",
-            Self::GlobalJob => "global-job",
-            Self::Cron => "cron",
-        }
+crate::word_enum! {
+    /// The kind of a service: its [`Mode`] without the settings.
+    #[derive(Default)]
+    pub enum ServiceKind {
+        /// Keeps a fixed number of replicas running.
+        #[default]
+        "service" => Service,
+        /// Keeps one replica running on each node.
+        "global" => Global,
+        /// Runs to completion.
+        "job" => Job,
+        /// Runs to completion on each node.
+        "global-job" => GlobalJob,
+        /// Runs to completion on a schedule.
+        "cron" => Cron,
     }
 }
 

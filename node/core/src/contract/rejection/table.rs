@@ -3,41 +3,25 @@
 use alloc::string::String;
 use core::fmt;
 
-/// The class of a rejection, which decides the HTTP status and the exit code.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RejectionKind {
-    /// The request itself is wrong.
-    BadRequest,
-    /// The request names something that does not exist.
-    NotFound,
-    /// The path exists, but does not take the request's method.
-    MethodNotAllowed,
-    /// A request over TLS has no valid token.
-    Unauthenticated,
-    /// The request is not allowed, as with an expired token.
-    Denied,
-    /// A limit is reached, such as a token's uses or a node's write rate.
-    TooMany,
-    /// The node cannot serve the request now, for example because its disk failed.
-    Unavailable,
-    /// The request's time ran out.
-    TimedOut,
-}
-
-impl RejectionKind {
-    /// The stable name, which JSON shows as `kind`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::BadRequest => "bad-request",
-            Self::NotFound => "not-found",
-            Self::MethodNotAllowed => "method-not-allowed",
-            Self::Unauthenticated => "unauthenticated",
-            Self::Denied => "denied",
-            Self::TooMany => "too-many",
-            Self::Unavailable => "unavailable",
-            Self::TimedOut => "timed-out",
-        }
+dunlin_gossip::word_enum! {
+    /// The class of a rejection, which decides the HTTP status and the exit code.
+    pub enum RejectionKind {
+        /// The request itself is wrong.
+        "bad-request" => BadRequest,
+        /// The request names something that does not exist.
+        "not-found" => NotFound,
+        /// The path exists, but does not take the request's method.
+        "method-not-allowed" => MethodNotAllowed,
+        /// A request over TLS has no valid token.
+        "unauthenticated" => Unauthenticated,
+        /// The request is not allowed, as with an expired token.
+        "denied" => Denied,
+        /// A limit is reached, such as a token's uses or a node's write rate.
+        "too-many" => TooMany,
+        /// The node cannot serve the request now, for example because its disk failed.
+        "unavailable" => Unavailable,
+        /// The request's time ran out.
+        "timed-out" => TimedOut,
     }
 }
 
