@@ -2,7 +2,6 @@
 
 use dunlin_core::contract::{AllocationEvent, Event, EventReason};
 pub use dunlin_core::query::feed::Topic;
-use dunlin_gossip::contract::NoticeLevel;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -76,18 +75,13 @@ impl EventRow {
     /// Builds the row of an event. `node` is the name of the node that the event is about.
     #[must_use]
     pub fn new(event: &Event, node: Option<String>) -> Self {
-        let level = match event.reason.level() {
-            NoticeLevel::Info => "info",
-            NoticeLevel::Warn => "warn",
-            NoticeLevel::Error => "error",
-        };
         let phase = match event.reason {
             EventReason::Allocation(AllocationEvent::PhaseChanged { phase }) => Some(phase.as_str().into()),
             _ => None,
         };
         Self {
             at: event.at.0,
-            level: level.into(),
+            level: event.reason.level().to_string(),
             kind: event.reason.kind().into(),
             node: node.or_else(|| event.node.map(|n| n.to_string())),
             service: event.service.as_ref().map(ToString::to_string),

@@ -55,6 +55,7 @@ mod trust;
 mod updates;
 mod upgrade;
 mod volumes;
+mod words;
 mod write;
 
 pub use access::*;
@@ -87,4 +88,5 @@ pub use trust::*;
 pub use updates::*;
 pub use upgrade::*;
 pub use volumes::*;
+pub use words::*;
 pub use write::*;

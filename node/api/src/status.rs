@@ -186,7 +186,7 @@ impl PeerSnapshot {
     /// True if the peer is in this state. The field is text, because a newer agent may know more states.
     #[must_use]
     pub fn is(&self, state: MemberState) -> bool {
-        self.state == state.to_string()
+        self.state() == Some(state)
     }
 }
 

@@ -13,6 +13,7 @@ use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{DesiredKind, RecordId};
 use jiff::Timestamp;
 
+use crate::contract::ProblemReason;
 use crate::view::View;
 
 /// The name that a node publishes. None before its header has arrived and after its removal.
@@ -133,7 +134,7 @@ pub const RESTARTING: &str = "restarting";
 /// The name of a problem with this code.
 #[must_use]
 pub fn problem_name(code: &str) -> &str {
-    if code == "crash-loop" { RESTARTING } else { code }
+    if code == ProblemReason::CrashLoop.code() { RESTARTING } else { code }
 }
 
 /// Describes the restarts of a replica: `restarted 2 times, last at 2026-01-31T03:00:00Z: exited with code 1`.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dunlin_core::Node;
-use dunlin_core::query::{self, RolloutRow};
+use dunlin_core::query::{self, RolloutRow, RolloutState};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::model::{FailureAction, Mode, Promotion, ReplicaKey, Service, ServiceKey, Slot, UpdateOrder};
 
@@ -20,7 +20,7 @@ use crate::world::World;
 use crate::world::workload::Behaviour;
 
 /// Rollout states that last until an operator acts.
-const BLOCKED: [&str; 3] = ["paused", "failed", "canary"];
+const BLOCKED: [RolloutState; 3] = [RolloutState::Paused, RolloutState::Failed, RolloutState::Canary];
 
 fn judged_node(world: &World) -> Option<&Node> {
     world.checked_hosts().find_map(|host| host.node.get())
@@ -48,7 +48,7 @@ pub(super) fn blocked_rollouts(world: &World) -> BTreeSet<ServiceKey> {
     let node = judged_node(world);
     let has_rollout = |service: &ServiceKey| node.is_some_and(|node| node.view().rollout(service).is_some());
     let rows = node.filter(|_| wanted.iter().any(|(service, _)| has_rollout(service))).map(query::rollouts);
-    let waiting = rows.into_iter().flatten().filter(|row| BLOCKED.contains(&row.state.as_str()));
+    let waiting = rows.into_iter().flatten().filter(|row| row.state().is_some_and(|state| BLOCKED.contains(&state)));
     let waiting: BTreeSet<String> = waiting.map(|row| row.service).collect_set();
     let is_blocked = |(service, wanted): &(ServiceKey, Arc<Service>)| {
         let waits = has_rollout(service) && waiting.contains(&service.to_string());
@@ -82,7 +82,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let broken = |about, detail| Err(Broken { about, invariant: "p5-rollouts", detail });
         let has_way_back = || {
             targets_current_revision(world, &service)
-                && row(world, &service).is_some_and(|row| row.from.is_some() && row.state != "paused")
+                && row(world, &service)
+                    .is_some_and(|row| row.from.is_some() && row.state() != Some(RolloutState::Paused))
         };
         // A version that has no room or no replicas cannot fail, so it is not rolled back.
         let is_wanted = specification.mode != Mode::Replicated(0);

@@ -218,8 +218,8 @@ impl World {
         let store = self.by_id.get(&home).map(|no| self.store(*no));
         let order = query::moves(node).into_iter().find(|(row, _)| row.volumes.contains(&volume.0));
         if let Some((row, _)) = order.filter(|_| store.is_some()) {
-            let is_failed = row.progress.state == query::MoveProgress::FAILED;
-            if !row.handed_over && (is_failed || row.kind == "restore") {
+            let is_failed = row.progress.state() == Some(query::MoveStatus::Failed);
+            if !row.handed_over && (is_failed || row.kind() == Some(query::MoveRowKind::Restore)) {
                 return Some(Request::CancelMove { volume: volume.clone() });
             }
             return is_failed.then(|| set_home(volume.clone(), home));

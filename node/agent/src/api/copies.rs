@@ -5,16 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_api::{
-    CheckCopy, Checked, CopyFigures, DeletePoints, History, ListCopies, ListHistory, PointRow, Promoted, Role,
-    SavePoint, SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
+    CheckCopy, Checked, CopyFigures, DeletePoints, History, ListCopies, ListHistory, PointCause, PointRow, Promoted,
+    Role, SavePoint, SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
 };
 use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
 };
 use dunlin_core::data::copies::verdict::should_undo_deletion;
+use dunlin_core::query::CopyStatus;
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::{Node, query};
 use dunlin_data::{Point, PointKind};
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, PointId, VolumeName};
 use dunlin_gossip::time::{Wall, millis};
@@ -60,17 +62,17 @@ impl Held {
 
     fn describe(&self, point: &Point) -> PointRow {
         let kind = match point.kind {
-            PointKind::Hourly if point.precedes_deletion => "before-deletion",
-            PointKind::Hourly if point.precedes_boot => "before-boot",
-            PointKind::Hourly => "hourly",
-            PointKind::Last => "saved",
-            PointKind::SetAside if self.copy.before_damage.contains(&point.id) => "before-damage",
-            PointKind::SetAside => "set-aside",
+            PointKind::Hourly if point.precedes_deletion => PointCause::BeforeDeletion,
+            PointKind::Hourly if point.precedes_boot => PointCause::BeforeBoot,
+            PointKind::Hourly => PointCause::Hourly,
+            PointKind::Last => PointCause::Saved,
+            PointKind::SetAside if self.copy.before_damage.contains(&point.id) => PointCause::BeforeDamage,
+            PointKind::SetAside => PointCause::SetAside,
         };
         PointRow {
             id: point.id.clone(),
             at_ms: point.at.0,
-            kind: kind.to_owned(),
+            kind: kind.to_string(),
             suspect: point.is_suspect,
             node: self.name.clone(),
             volumes: point.volumes.iter().map(ToString::to_string).collect(),
@@ -213,7 +215,7 @@ pub(super) async fn list_with_missing_tails(
                 history_ms: it.copy.points.first().map(|point| it.age_ms(point.at)),
                 bytes: it.copy.bytes,
             });
-            let is_fed = row.copy_state == "current" && row.state.as_deref() == Some("alive");
+            let is_fed = row.copy_state() == Some(CopyStatus::Current) && row.state() == Some(MemberState::Alive);
             row.idle = is_fed && held.iter().find(is_copy).is_some_and(|it| it.copy.is_idle);
         }
         (rows, missing_tails)
@@ -255,7 +257,7 @@ async fn promote(mut call: ApiCall<StartPromotion>) -> Result<Promoted, Rejectio
         let from = home.name.as_ref().map_or_else(|| name(node, home.node), ToString::to_string);
         let to = name(node, newest.node);
         let mut problems = query::problems(node, clock::wall()).into_iter();
-        let down = problems.find(|row| row.reason == ProblemReason::NodeDown.code() && row.subject == from);
+        let down = problems.find(|row| row.has_reason(ProblemReason::NodeDown) && row.subject == from);
         let undoes_deletion = newest.is_half_deleted && should_undo_deletion(node.view(), newest.group);
         Ok::<_, Rejection>((newest, from, to, down, undoes_deletion))
     });

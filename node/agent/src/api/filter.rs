@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dunlin_core::access::ownership::list_visible_data;
-use dunlin_core::contract::Rejection;
+use dunlin_core::contract::{EventKind, Rejection};
+use dunlin_core::query::SubjectKind;
 use dunlin_gossip::model::Grant;
 use serde_json::Value;
 
@@ -119,10 +120,12 @@ impl RowFilter {
         if let Some(name) = ["stack", "service", "replica"].iter().find_map(|field| row[field].as_str()) {
             return self.grant.covers(name);
         }
-        match (row["kind"].as_str(), row["subject"].as_str()) {
-            (Some("service" | "stack"), Some(subject)) => self.grant.covers(subject),
-            (Some("volume"), Some(subject)) => self.has_volume(subject),
-            (Some("node" | "address" | "backup" | "certificate"), Some(_)) | (Some("member"), None) => true,
+        let kind = row["kind"].as_str().unwrap_or_default();
+        let Some(subject) = row["subject"].as_str() else { return EventKind::parse(kind) == Some(EventKind::Member) };
+        match SubjectKind::parse(kind) {
+            Some(SubjectKind::Service | SubjectKind::Stack) => self.grant.covers(subject),
+            Some(SubjectKind::Volume) => self.has_volume(subject),
+            Some(SubjectKind::Node | SubjectKind::Address | SubjectKind::Backup | SubjectKind::Certificate) => true,
             _ => false,
         }
     }

@@ -8,6 +8,7 @@ use dunlin_api::{
     OrderNodeBody, OrderWord, OrderedNode, Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
 };
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
+use dunlin_core::query::ask::DataAction;
 use dunlin_core::query::{self, ask};
 use dunlin_core::{NeededPaths, Node};
 use dunlin_gossip::model::{Taint, TaintEffect};
@@ -42,13 +43,14 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
     let supposed = call.context.handle.read(suppose).await??;
     let mut supposed = check_hosts(&call.context, supposed).await?;
-    let is_promotion = |change: &DataChange| [DataChange::PROMOTE, DataChange::TAKE_OVER].contains(&&*change.action);
+    let is_promotion =
+        |change: &DataChange| matches!(change.action(), Some(DataAction::Promote | DataAction::TakeOver));
     if supposed.data.iter().any(is_promotion) {
         let (rows, missing_tails) = list_with_missing_tails(&call.context).await?;
         for change in supposed.data.iter_mut().filter(|change| is_promotion(change)) {
             change.copy =
                 rows.iter().filter(|row| change.volumes.contains(&row.volume)).find_map(|row| row.copy.clone());
-            if change.action == DataChange::TAKE_OVER
+            if change.action() == Some(DataAction::TakeOver)
                 && let Some(why) = change.volumes.iter().find_map(|volume| missing_tails.get(volume))
             {
                 change.why.clone_from(why);

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{ListUpdates, PreviewRollback, RollbackBody, RollbackPreview, StartRollback, UpdateRow, WrittenBody};
+use dunlin_api::{
+    ListUpdates, PreviewRollback, RollbackBody, RollbackPreview, RollbackStatus, StartRollback, UpdatePoints,
+    UpdateRow, WrittenBody,
+};
 use dunlin_core::Node;
 use dunlin_core::contract::{AccessRejection, Rejection, Request, StackRejection, StackRollback};
 use dunlin_core::requests::access::{check_rollback, check_visible};
@@ -40,16 +43,16 @@ fn describe(id: UpdateId, update: &StackUpdate) -> UpdateRow {
     // A rollback saves its points in its restores.
     let is_restoring = update.rollback.as_ref().is_some_and(|rollback| rollback.state == RollbackState::Running);
     let points = match update.points.iter().flat_map(BTreeMap::values).min() {
-        _ if update.find_miss().is_some() => "missed",
-        _ if update.is_open() => "awaited",
-        Some(PointState::Kept) if !is_restoring => "kept",
-        Some(_) => "saving",
-        None => "none",
+        _ if update.find_miss().is_some() => UpdatePoints::Missed,
+        _ if update.is_open() => UpdatePoints::Awaited,
+        Some(PointState::Kept) if !is_restoring => UpdatePoints::Kept,
+        Some(_) => UpdatePoints::Saving,
+        None => UpdatePoints::Unneeded,
     };
     let (state, error) = match update.rollback.as_ref().map(|rollback| &rollback.state) {
-        Some(RollbackState::Running) => (Some("running"), None),
-        Some(RollbackState::Failed(why)) => (Some("failed"), Some(why.clone())),
-        Some(RollbackState::Done) => (Some("done"), None),
+        Some(RollbackState::Running) => (Some(RollbackStatus::Running), None),
+        Some(RollbackState::Failed(why)) => (Some(RollbackStatus::Failed), Some(why.clone())),
+        Some(RollbackState::Done) => (Some(RollbackStatus::Done), None),
         None => (None, None),
     };
     let at_ms = update.ordered.wall().0;
@@ -57,9 +60,9 @@ fn describe(id: UpdateId, update: &StackUpdate) -> UpdateRow {
         id: id.to_string(),
         at_ms,
         summary,
-        points: points.to_owned(),
+        points: points.to_string(),
         point_error: update.find_miss().map(str::to_owned),
-        rollback: state.map(str::to_owned),
+        rollback: state.map(|state| state.to_string()),
         error,
         failing_since: update.failing_since.map(|id| id.to_string()),
     }
@@ -80,7 +83,7 @@ fn list_rows(view: &View, stack: &StackName) -> Vec<UpdateRow> {
         let mut row = describe(id, update);
         // The end of a rollback may arrive before the services that it starts.
         if row.error.is_none() && (last_write == Some(&update.ordered) || !view.is_whole(stack)) {
-            row.rollback = row.rollback.map(|_| "running".to_owned());
+            row.rollback = row.rollback.map(|_| RollbackStatus::Running.to_string());
         }
         rows.push(row);
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::ResolvedName;
+use dunlin_api::{NameStanding, ResolvedName};
 use dunlin_core::Node;
 use dunlin_core::query;
 use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Network, PublicZone, Upstream, covers};
@@ -392,12 +392,12 @@ impl NameServer {
         ResolvedName {
             name: name.to_string(),
             standing: match standing {
-                NameStatus::Exists => "exists",
-                NameStatus::Nothing => "nothing",
-                NameStatus::NotOurs if self.server.forwards(&name) => "forwarded",
-                NameStatus::NotOurs => "refused",
+                NameStatus::Exists => NameStanding::Exists,
+                NameStatus::Nothing => NameStanding::Nothing,
+                NameStatus::NotOurs if self.server.forwards(&name) => NameStanding::Forwarded,
+                NameStatus::NotOurs => NameStanding::Refused,
             }
-            .to_owned(),
+            .to_string(),
             records: records.iter().map(ToString::to_string).collect(),
             service: target.as_ref().map(|(service, stack)| format!("{stack}/{service}")),
             instances: target

@@ -95,7 +95,7 @@ impl Agent {
             certificate(snapshot.trust.certificate_until_ms, self.certs.lifetime),
         ];
         checks.extend(self.node.gossip().overload(clock::now()).map(|lag| load(lag.as_secs())));
-        let lives = |row: &&NodeRow| matches!(row.state.as_deref(), Some("alive" | "suspect"));
+        let lives = |row: &&NodeRow| matches!(row.state(), Some(MemberState::Alive | MemberState::Suspect));
         let named = names(nodes.iter().filter(lives).map(|row| row.name.as_str()));
         checks.extend([
             members(&snapshot, &self.network.without_agent()),
@@ -324,7 +324,7 @@ fn conflicts(snapshot: &StatusSnapshot) -> CheckRow {
 }
 
 fn replicas(rows: &[AllocationRow]) -> CheckRow {
-    let waiting: Vec<&AllocationRow> = rows.iter().filter(|row| row.phase == "waiting").collect();
+    let waiting: Vec<&AllocationRow> = rows.iter().filter(|row| row.is_waiting()).collect();
     let verdict = if waiting.is_empty() { Verdict::Ok } else { Verdict::Warn };
     let seen = match waiting.first() {
         Some(row) => format!("{} wait for a node; {}: {}", waiting.len(), row.replica, row.detail),

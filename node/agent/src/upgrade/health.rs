@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use dunlin_gossip::model::Phase;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -129,7 +130,9 @@ impl Baseline {
             match now.iter().find(|new| new.id == old.id) {
                 Some(new) if new.restarts > old.restarts => return Err(Symptom::Restarted(old.replica.clone())),
                 Some(new) if new.ready => adoption.adopted += 1,
-                Some(new) if matches!(new.phase.as_str(), "stopping" | "exited") => adoption.gone += 1,
+                Some(new) if matches!(Phase::parse(&new.phase), Some(Phase::Stopping | Phase::Exited)) => {
+                    adoption.gone += 1
+                }
                 Some(_) => return Err(Symptom::NotReady(old.replica.clone())),
                 None if now.iter().any(is_successor) => return Err(Symptom::Restarted(old.replica.clone())),
                 None => adoption.gone += 1,

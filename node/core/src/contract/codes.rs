@@ -6,7 +6,26 @@
 /// Declares an enum from rows of `"code" => Variant { fields }`, with a method `code` and a list `CODES`.
 ///
 /// The doc comment of a variant becomes its row on the reference page, so write it for operators.
+///
+/// `pub enum Name with Codes` also declares the enum `Codes` of the same variants without their fields, for the readers
+/// of a row.
 macro_rules! coded_enum {
+    (
+        $(#[$meta:meta])*
+        pub enum $name:ident with $codes:ident {
+            $($(#[doc = $doc:literal])+ $code:literal => $variant:ident $({ $($fields:tt)+ })?,)+
+        }
+    ) => {
+        coded_enum! {
+            $(#[$meta])*
+            pub enum $name { $($(#[doc = $doc])+ $code => $variant $({ $($fields)+ })?,)+ }
+        }
+
+        dunlin_gossip::word_enum! {
+            #[doc = concat!("The code of a [`", stringify!($name), "`].")]
+            pub enum $codes { $($code => $variant,)+ }
+        }
+    };
     (
         $(#[$meta:meta])*
         pub enum $name:ident {

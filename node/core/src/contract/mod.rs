@@ -32,8 +32,8 @@ pub use driver::{
 };
 pub(crate) use event::outcome_text;
 pub use event::{
-    AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
-    TrustEvent,
+    AllocationEvent, ClaimEvent, DesiredEvent, Event, EventKind, EventReason, MemberEvent, NetworkEvent, NodeEvent,
+    RefusalEvent, TrustEvent,
 };
 pub use input::{CurrentRecord, FloatingReport, Input, LoadSample, NodeConfig, PathReport, RouteReport};
 pub use move_in::MoveIn;
@@ -41,7 +41,7 @@ pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, Sea
 pub use notify::{Delivery, DeliveryError, NotifyCommand, NotifyReport, Reach, Sighting};
 pub use operation::{ATTACHED_LABEL, ContainerImage, Operation, PathKind, PathStatus, ProcessList, RUN_OF_LABEL};
 pub use output::{Output, Outputs};
-pub use problem_reason::ProblemReason;
+pub use problem_reason::{ProblemReason, Severity};
 pub use rejection::{
     AccessRejection, AddressRejection, AgentRejection, BackupRejection, ImageRejection, Message, NetworkRejection,
     NodeRejection, NotifyRejection, RegistryRejection, Rejection, RejectionCode, RejectionKind, RequestRejection,
@@ -51,4 +51,4 @@ pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Power, Promotion, Reply, Request, RequestId, RolloutOrder, SealedEdit,
     StackRollback, UNNAMED_RUN, Written,
 };
-pub use wait::WaitReason;
+pub use wait::{WaitCode, WaitReason};

@@ -176,6 +176,15 @@ coded_enum! {
     }
 }
 
+dunlin_gossip::word_enum! {
+    /// How serious a problem is.
+    pub enum Severity {
+        /// Something that should run does not.
+        "error" => Error,
+        "warning" => Warning,
+    }
+}
+
 impl ProblemReason {
     /// The position in the order of urgency, from 0.
     #[must_use]
@@ -183,9 +192,9 @@ impl ProblemReason {
         Self::CODES.iter().position(|(code, _)| *code == self.code()).unwrap_or(Self::CODES.len())
     }
 
-    /// `error` if something that should run does not, or else `warning`.
+    /// How serious the problem is.
     #[must_use]
-    pub fn severity(&self) -> &'static str {
-        if self.rank() < Self::NodeSuspect.rank() { "error" } else { "warning" }
+    pub fn severity(&self) -> Severity {
+        if self.rank() < Self::NodeSuspect.rank() { Severity::Error } else { Severity::Warning }
     }
 }

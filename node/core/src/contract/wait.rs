@@ -10,7 +10,7 @@ use super::codes::coded_enum;
 
 coded_enum! {
     /// Why a replica has no node.
-    pub enum WaitReason {
+    pub enum WaitReason with WaitCode {
         /// Some node can take the replica and will claim it shortly.
         "claimable" => Claimable,
         /// No node can take the replica. The field `detail` counts the nodes by what they lack.
@@ -34,7 +34,7 @@ impl WaitReason {
     /// True if this code says that no node takes the replica now. False for a code that this version does not know.
     #[must_use]
     pub fn is_blocking(code: &str) -> bool {
-        code != Self::Claimable.code() && Self::CODES.iter().any(|(known, _)| *known == code)
+        WaitCode::parse(code).is_some_and(|code| code != WaitCode::Claimable)
     }
 
     /// The text, one line for each cause.

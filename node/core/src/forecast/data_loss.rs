@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Concern, CopyState, DataGroup, GroupId, Home, VolumeName};
+use dunlin_gossip::{word_accessors, word_enum};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -61,23 +62,40 @@ pub struct DataChange {
     pub copy: Option<CopyFigures>,
 }
 
+word_enum! {
+    /// What a forecast predicts for some data. [`DataChange`] explains the words.
+    pub enum DataAction {
+        "take-over" => TakeOver,
+        "stop" => Stop,
+        "promote" => Promote,
+        "lose" => Lose,
+        "unprotect" => Unprotect,
+        "cut-off" => CutOff,
+        "move" => Move,
+    }
+}
+
+word_accessors! {
+    DataChange.action: DataAction,
+}
+
 impl DataChange {
     /// The action for data whose standby replaces its lost home by itself.
-    pub const TAKE_OVER: &str = "take-over";
+    pub const TAKE_OVER: &str = DataAction::TakeOver.as_str();
     /// The action for armed data whose home can no longer reach a majority.
-    pub const STOP: &str = "stop";
+    pub const STOP: &str = DataAction::Stop.as_str();
     /// The action for data whose standby can replace its lost home.
-    pub const PROMOTE: &str = "promote";
+    pub const PROMOTE: &str = DataAction::Promote.as_str();
     /// The action for data that has no other copy.
-    pub const LOSE: &str = "lose";
+    pub const LOSE: &str = DataAction::Lose.as_str();
     /// The action for data whose standby is lost.
-    pub const UNPROTECT: &str = "unprotect";
+    pub const UNPROTECT: &str = DataAction::Unprotect.as_str();
     /// The action for data that stays in use at a site without an uplink.
-    pub const CUT_OFF: &str = "cut-off";
+    pub const CUT_OFF: &str = DataAction::CutOff.as_str();
     /// The action for data that a drain moves.
-    pub const MOVE: &str = "move";
+    pub const MOVE: &str = DataAction::Move.as_str();
 
-    fn of_group(view: &View, group: &DataGroup, action: &str) -> Self {
+    fn of_group(view: &View, group: &DataGroup, action: DataAction) -> Self {
         Self {
             volumes: group.members.keys().map(ToString::to_string).collect(),
             action: action.to_string(),
@@ -106,7 +124,7 @@ pub(super) fn predict_loss(
 ) -> Vec<DataChange> {
     let mut changes = Vec::new();
     for node in gone {
-        changes.extend(list_uncopied(view, *node, DataChange::LOSE));
+        changes.extend(list_uncopied(view, *node, DataAction::Lose));
     }
     let has_majority = |node: NodeId| paths.has_majority(view, voters, gone, node);
     for (id, group) in current_groups(view) {
@@ -118,20 +136,20 @@ pub(super) fn predict_loss(
         let is_separated = group.standby.is_some_and(|node| !paths.are_connected(group.home, node));
         if gone.contains(&group.home) || is_last_copy {
             let mut change = judge_standby(view, group, gone);
-            if is_certain && change.action == DataChange::PROMOTE && take_over(after, group) {
-                change.action = DataChange::TAKE_OVER.to_string();
+            if is_certain && change.action() == Some(DataAction::Promote) && take_over(after, group) {
+                change.action = DataAction::TakeOver.to_string();
             }
             changes.push(change);
         } else if is_armed && !has_majority(group.home) {
             let change = judge_standby(view, group, gone);
-            if is_certain && is_separated && change.action == DataChange::PROMOTE && take_over(after, group) {
+            if is_certain && is_separated && change.action() == Some(DataAction::Promote) && take_over(after, group) {
                 stop_on_home(view, after, group);
-                changes.push(DataChange { action: DataChange::TAKE_OVER.to_string(), ..change });
+                changes.push(DataChange { action: DataAction::TakeOver.to_string(), ..change });
             } else {
-                changes.push(DataChange::of_group(view, group, DataChange::STOP));
+                changes.push(DataChange::of_group(view, group, DataAction::Stop));
             }
         } else if is_separated || group.standby.is_some_and(|node| gone.contains(&node)) {
-            changes.push(DataChange::of_group(view, group, DataChange::UNPROTECT));
+            changes.push(DataChange::of_group(view, group, DataAction::Unprotect));
         }
     }
     changes
@@ -154,21 +172,21 @@ pub(super) fn list_cut_off(view: &View, cut_off: &BTreeSet<NodeId>, changes: &[D
         return staying;
     }
 
-    let ended = changes.iter().filter(|change| change.action != DataChange::UNPROTECT);
+    let ended = changes.iter().filter(|change| change.action() != Some(DataAction::Unprotect));
     let ended: BTreeSet<&String> = ended.flat_map(|change| &change.volumes).collect();
     for (_, group) in current_groups(view).filter(|(_, group)| cut_off.contains(&group.home)) {
         if !group.members.keys().any(|name| ended.contains(&name.to_string())) {
-            staying.push(DataChange::of_group(view, group, DataChange::CUT_OFF));
+            staying.push(DataChange::of_group(view, group, DataAction::CutOff));
         }
     }
     for node in cut_off {
-        staying.extend(list_uncopied(view, *node, DataChange::CUT_OFF));
+        staying.extend(list_uncopied(view, *node, DataAction::CutOff));
     }
     staying
 }
 
 /// The data on a node that has no standby, as a change with this action.
-fn list_uncopied(view: &View, node: NodeId, action: &str) -> Option<DataChange> {
+fn list_uncopied(view: &View, node: NodeId, action: DataAction) -> Option<DataChange> {
     let here = view.volumes().iter().filter(|(_, home)| home.node == node && !home.vacant && !is_superseded(home));
     let uncopied = here.filter(|(name, _)| view.group_of(name).is_none() && !is_cache_of_group(view, node, name));
     let volumes: Vec<String> = uncopied.map(|(name, _)| name.to_string()).collect();
@@ -197,7 +215,7 @@ fn take_over(after: &mut View, group: &DataGroup) -> bool {
 
 /// Judges whether the standby of a group could replace its home.
 fn judge_standby(view: &View, group: &DataGroup, gone: &BTreeSet<NodeId>) -> DataChange {
-    let lost = DataChange::of_group(view, group, DataChange::LOSE);
+    let lost = DataChange::of_group(view, group, DataAction::Lose);
     let name = &lost.other;
     let why = match (group.standby, &group.state) {
         (_, CopyState::Missing(why)) => format!("it has no standby: {why}"),
@@ -208,7 +226,7 @@ fn judge_standby(view: &View, group: &DataGroup, gone: &BTreeSet<NodeId>) -> Dat
         (Some(_), CopyState::Current | CopyState::Behind { .. } | CopyState::Diverged(_)) => {
             let obstacle = [Concern::CannotRun, Concern::NoImage].iter().find_map(|it| group.concerns.get(it));
             return DataChange {
-                action: DataChange::PROMOTE.to_string(),
+                action: DataAction::Promote.to_string(),
                 is_behind: matches!(group.state, CopyState::Behind { .. }) || view.is_home_downgraded(group),
                 why: obstacle.cloned().unwrap_or_default(),
                 without: view.find_uncopied(group).iter().map(ToString::to_string).collect(),
@@ -244,7 +262,7 @@ pub(super) fn move_protected(view: &View, after: &mut View, drained: &BTreeSet<N
         changes.push(DataChange {
             volumes: set.members.keys().map(ToString::to_string).collect(),
             other: node_name(after, to),
-            ..DataChange::of_group(view, group, DataChange::MOVE)
+            ..DataChange::of_group(view, group, DataAction::Move)
         });
     }
     changes

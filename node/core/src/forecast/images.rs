@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ServiceKey, StackName, VolumeName};
 
-use super::{DataChange, Risk, Supposed};
+use super::{DataAction, Risk, Supposed};
 use crate::data::updates::describe_image;
 use crate::images::Reference;
 use crate::images::spares::can_fetch;
@@ -88,7 +88,7 @@ impl Supposed {
                 starts.insert(key.clone(), (from, to, Source::Spare));
             }
         }
-        for change in self.data.iter().filter(|change| change.action == DataChange::TAKE_OVER) {
+        for change in self.data.iter().filter(|change| change.action() == Some(DataAction::TakeOver)) {
             let group = change.volumes.iter().find_map(|name| view.group_of(&VolumeName(name.clone())));
             let Some((group, to)) = group.and_then(|(_, group)| Some((group, group.standby?))) else { continue };
             let set = view.without_stopped(&view.data_set(group.home, group.members.keys()));

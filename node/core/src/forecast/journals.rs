@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataOwner, VolumeName};
 
-use super::{DataChange, Risk, Supposed, Survival};
+use super::{DataAction, Risk, Supposed, Survival};
 use crate::data::deploy::journals::{describe_remedy, list_lone_mounts};
 use crate::view::View;
 use crate::view::mounts::is_within;
@@ -27,8 +27,8 @@ impl Supposed {
     /// Lists by their homes the lone mounts whose services would continue with a copy.
     #[must_use]
     pub fn list_lone_mounts(&self, view: &View) -> BTreeMap<NodeId, Vec<LoneMount>> {
-        let actions = [DataChange::TAKE_OVER, DataChange::PROMOTE, DataChange::MOVE];
-        let changes = self.data.iter().filter(|change| actions.contains(&change.action.as_str()));
+        let actions = [DataAction::TakeOver, DataAction::Promote, DataAction::Move];
+        let changes = self.data.iter().filter(|change| change.action().is_some_and(|action| actions.contains(&action)));
         let copied: Vec<&String> = changes.flat_map(|change| &change.volumes).collect();
 
         let mut mounts: BTreeMap<NodeId, Vec<LoneMount>> = BTreeMap::new();

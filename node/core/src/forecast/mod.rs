@@ -28,11 +28,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-pub use data_loss::{CopyFigures, DataChange};
+pub use data_loss::{CopyFigures, DataAction, DataChange};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};
 use dunlin_gossip::time::Instant;
+use dunlin_gossip::{word_accessors, word_enum};
 use dunlin_placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant};
 use dunlin_placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica, order_key};
 use misses::{Tally, describe_data_home};
@@ -68,10 +69,26 @@ pub struct Move {
     pub why: Vec<String>,
 }
 
+word_enum! {
+    /// What a forecast predicts for a replica. [`Move`] explains the words.
+    pub enum ReplicaAction {
+        "start" => Start,
+        "replace" => Replace,
+        "move" => Move,
+        "stay" => Stay,
+        "stop" => Stop,
+        "wait" => Wait,
+    }
+}
+
+word_accessors! {
+    Move.action: ReplicaAction,
+}
+
 impl Move {
     /// True if no node can take the replica.
     fn lacks_place(&self) -> bool {
-        matches!(self.action.as_str(), "wait" | "stay")
+        matches!(self.action(), Some(ReplicaAction::Wait | ReplicaAction::Stay))
     }
 }
 
@@ -159,7 +176,7 @@ fn take_leaseless(
     let newly_waiting = leased.map(|(replica, _)| replica).filter(|replica| !has_waited(replica));
     let waits = newly_waiting.map(|replica| Move {
         replica: replica_text(view, &replica),
-        action: "wait".into(),
+        action: ReplicaAction::Wait.to_string(),
         from: from(&replica).map(|node| node_name(view, node)).unwrap_or_default(),
         to: String::new(),
         why: Vec::from(["no majority of the voting nodes is left to let it run".to_string()]),
@@ -286,11 +303,11 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         why.splice(0..0, next.preempted_by.map(|by| alloc::format!("pre-empted by {by}")));
         let head = head.and_then(|head| nodes.get(head)).map(|candidate| candidate.node);
         let (action, to) = match (from, head) {
-            (Some(_), None) if is_kept => ("stay", from),
-            (_, None) => ("wait", None),
-            (None, Some(_)) => ("start", head),
-            (Some(from), Some(to)) if from == to => ("replace", head),
-            (Some(_), Some(_)) => ("move", head),
+            (Some(_), None) if is_kept => (ReplicaAction::Stay, from),
+            (_, None) => (ReplicaAction::Wait, None),
+            (None, Some(_)) => (ReplicaAction::Start, head),
+            (Some(from), Some(to)) if from == to => (ReplicaAction::Replace, head),
+            (Some(_), Some(_)) => (ReplicaAction::Move, head),
         };
         // Once the successor is ready, the old allocation stops and frees its room.
         let left = from.filter(|_| is_kept && head.is_some()).and_then(|node| index_of(nodes, node));
@@ -299,7 +316,8 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         }
         let text = |node: Option<NodeId>| node.map(|node| node_name(view, node)).unwrap_or_default();
         let replica = replica_text(view, waiting.replica);
-        moves.insert(waiting.replica, Move { replica, action: action.into(), from: text(from), to: text(to), why });
+        let action = action.to_string();
+        moves.insert(waiting.replica, Move { replica, action, from: text(from), to: text(to), why });
         if head.is_some() {
             let more = rolling.follow(waiting.replica, ledger, view, nodes, preemption, &mut moves);
             queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
 use super::{
-    Headroom, Move, QueuedReplica, empty_ledger, headroom, place_all, ports, refusals, take_leaseless, together,
-    untaken, waiting,
+    Headroom, Move, QueuedReplica, ReplicaAction, empty_ledger, headroom, place_all, ports, refusals, take_leaseless,
+    together, untaken, waiting,
 };
 use crate::contract::Rejection;
 use crate::history::ChangedService;
@@ -235,7 +235,7 @@ fn classify_claims<'a>(
                     let from = node_name(view, node);
                     held.changes.push(Move {
                         replica,
-                        action: "stop".into(),
+                        action: ReplicaAction::Stop.to_string(),
                         from,
                         to: String::new(),
                         why: Vec::new(),
@@ -276,12 +276,12 @@ fn unplaced_warnings(changes: &[Move], stack: &StackName, services: &BTreeMap<Se
     for change in changes.iter().filter(|change| change.lacks_place()) {
         counts.entry((service_of(change), change.action.as_str())).or_insert((0, change)).0 += 1;
     }
-    let line = |((service, action), (count, first)): ((&str, &str), (usize, &Move))| {
+    let line = |((service, _), (count, first)): ((&str, &str), (usize, &Move))| {
         let own = service.split_once('/').filter(|(of, _)| *of == stack.as_str());
         let name = own.and_then(|(_, name)| ServiceName::new(name).ok());
         let mode = name.and_then(|name| services.get(&name)).map(|service| service.mode);
         let of = if let Some(Mode::Replicated(all)) = mode { alloc::format!(" of {all}") } else { String::new() };
-        let end = if action == "stay" {
+        let end = if first.action() == Some(ReplicaAction::Stay) {
             "stay as they are, since there is no room yet for the new ones"
         } else {
             "have no node now and wait"

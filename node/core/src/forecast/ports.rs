@@ -13,7 +13,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_placement::ports::{HostPort, fixed_ports};
 
-use super::Move;
+use super::{Move, ReplicaAction};
 use crate::network::cluster_ports::{Ranks, claims};
 use crate::text::{listed, node_name};
 use crate::validate::contradictions::are_exclusive;
@@ -149,7 +149,7 @@ fn planned_nodes(view: &View, key: &ServiceKey, changes: &[Move]) -> BTreeSet<St
     let from_first = changes.iter().skip(changes.partition_point(|change| change.replica < prefix));
     let own: Vec<&Move> = from_first.take_while(|change| change.replica.starts_with(&prefix)).collect();
     let mut nodes = live_nodes(view, key);
-    for change in own.iter().filter(|change| change.action != "stay") {
+    for change in own.iter().filter(|change| change.action() != Some(ReplicaAction::Stay)) {
         nodes.remove(&change.from);
     }
     nodes.extend(own.iter().map(|change| change.to.clone()).filter(|node| !node.is_empty()));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::data_loss::DataChange;
 use super::paths::{Partition, list_relays};
 use super::visitors::list_serving_entries;
-use super::{Move, UrlChange, reach};
+use super::{DataAction, Move, UrlChange, reach};
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::data::failover::conditions::{Unarmed, find_standby, is_armed, is_being_restored};
 use crate::http::routes;
@@ -111,17 +111,17 @@ fn judge_partitioned_data(view: &View, voters: &[NodeId], change: &DataChange, p
         group.is_some_and(|(_, it)| it.standby.is_some_and(|to| view.sites().are_apart(it.home, to)));
     let cause = partition.cause();
     let stays = format!("{first} would stay on {home}, which visitors would not reach");
-    let (why, remedy) = match change.action.as_str() {
-        DataChange::STOP => (format!("{home} would lose the lease of {first} {cause}"), partition.data_remedy(first)),
-        DataChange::PROMOTE if is_armed && why.is_empty() && partition == Partition::Relay => {
+    let (why, remedy) = match change.action()? {
+        DataAction::Stop => (format!("{home} would lose the lease of {first} {cause}"), partition.data_remedy(first)),
+        DataAction::Promote if is_armed && why.is_empty() && partition == Partition::Relay => {
             (format!("{other} could not take {first} over {cause}"), "add a second public node".to_string())
         }
-        DataChange::CUT_OFF if !is_standby_apart => {
+        DataAction::CutOff if !is_standby_apart => {
             (stays, format!("dunlin volume protect failover {first} --on NODE # a node at another site"))
         }
-        DataChange::CUT_OFF if is_armed => (stays, "add a node at a third site".to_string()),
-        DataChange::CUT_OFF if change.wants_failover => explain_unarmed(view, voters, first),
-        DataChange::CUT_OFF => (stays, format!("dunlin volume protect failover {first}")),
+        DataAction::CutOff if is_armed => (stays, "add a node at a third site".to_string()),
+        DataAction::CutOff if change.wants_failover => explain_unarmed(view, voters, first),
+        DataAction::CutOff => (stays, format!("dunlin volume protect failover {first}")),
         _ => return None,
     };
     Some(Risk { why, remedy })
@@ -131,15 +131,15 @@ fn judge_data(view: &View, voters: &[NodeId], change: &DataChange) -> Option<Ris
     let DataChange { home, other, why, .. } = change;
     let first = change.volumes.first()?;
     let protect = format!("dunlin volume protect failover {first}");
-    let (why, remedy) = match change.action.as_str() {
-        DataChange::LOSE if why.is_empty() => (format!("{first} has no other copy"), protect),
-        DataChange::LOSE => (format!("{first} would be lost: {why}"), "dunlin volume ls".to_string()),
-        DataChange::PROMOTE if !why.is_empty() => {
+    let (why, remedy) = match change.action()? {
+        DataAction::Lose if why.is_empty() => (format!("{first} has no other copy"), protect),
+        DataAction::Lose => (format!("{first} would be lost: {why}"), "dunlin volume ls".to_string()),
+        DataAction::Promote if !why.is_empty() => {
             (format!("{other} could not take {first} over: {why}"), Unarmed::Concern(why.clone()).remedy(first))
         }
-        DataChange::PROMOTE if change.wants_failover => explain_unarmed(view, voters, first),
-        DataChange::PROMOTE => (format!("an operator would have to promote the copy of {first}"), protect),
-        DataChange::STOP => (format!("{home} would lose the lease of {first}"), "add nodes".to_string()),
+        DataAction::Promote if change.wants_failover => explain_unarmed(view, voters, first),
+        DataAction::Promote => (format!("an operator would have to promote the copy of {first}"), protect),
+        DataAction::Stop => (format!("{home} would lose the lease of {first}"), "add nodes".to_string()),
         _ => return None,
     };
     Some(Risk { why, remedy })
@@ -154,7 +154,7 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
     for change in effects.data {
         let risk = effects.partition.and_then(|partition| judge_partitioned_data(view, voters, change, partition));
         let risk = risk.or_else(|| judge_data(view, voters, change));
-        let is_takeover = change.action == DataChange::TAKE_OVER;
+        let is_takeover = change.action() == Some(DataAction::TakeOver);
         for stack in find_users(view, &change.volumes).into_iter().filter(|_| is_takeover || risk.is_some()) {
             let row = stacks.entry(stack).or_default();
             row.risks.extend(risk.clone());

@@ -7,13 +7,14 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use alloc::string::ToString;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_placement::preempt::{Preemption, Tenant};
 use dunlin_placement::{Candidate, PlanLedger, WaitingReplica};
 
-use super::{Move, QueuedReplica, index_of};
+use super::{Move, QueuedReplica, ReplicaAction, index_of};
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 
@@ -57,7 +58,7 @@ pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     preemption.assign(index, &request, ledger);
     let replica = replica_text(view, waiting.replica);
     let at = node_name(view, node);
-    Some(Move { replica, action: "replace".into(), from: at.clone(), to: at, why: Vec::new() })
+    Some(Move { replica, action: ReplicaAction::Replace.to_string(), from: at.clone(), to: at, why: Vec::new() })
 }
 
 /// The services whose old replicas stop before the new ones start.
@@ -158,7 +159,13 @@ impl<'a> StopFirstQueue<'a> {
             for QueuedReplica { waiting, from, .. } in behind {
                 let at = from.map(|node| node_name(view, node)).unwrap_or_default();
                 let replica = replica_text(view, waiting.replica);
-                let stays = Move { replica, action: "stay".into(), from: at.clone(), to: at, why: why.clone() };
+                let stays = Move {
+                    replica,
+                    action: ReplicaAction::Stay.to_string(),
+                    from: at.clone(),
+                    to: at,
+                    why: why.clone(),
+                };
                 moves.entry(waiting.replica).or_insert(stays);
             }
         }

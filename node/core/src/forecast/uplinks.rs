@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::StackName;
 
 use super::whatif::node_named;
-use super::{DataChange, Supposed, list_critical_nodes};
+use super::{DataAction, Supposed, list_critical_nodes};
 use crate::contract::RequestRejection;
 use crate::view::{Site, View};
 
@@ -65,7 +65,7 @@ pub(super) fn join_sides(running: Supposed, mut outside: Supposed, public: &BTre
     outside.applications.extend(running.applications.into_iter().filter(|it| !public.contains(it.stack.as_str())));
     outside.applications.sort_by(|one, other| one.stack.cmp(&other.stack));
 
-    outside.data.retain(|change| change.action == DataChange::CUT_OFF);
+    outside.data.retain(|change| change.action() == Some(DataAction::CutOff));
     outside.data.extend(running.data);
     outside
 }

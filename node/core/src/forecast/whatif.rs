@@ -27,8 +27,8 @@ use super::uplinks::{join_sides, select_sites};
 use super::urls::{self, AddressMove, UrlChange};
 use super::visitors::Clients;
 use super::{
-    Headroom, Move, QueuedReplica, empty_ledger, has_majority, headroom, keep_old_revisions, partition, place_all,
-    refusals, take_leaseless, untaken, waiting,
+    Headroom, Move, QueuedReplica, ReplicaAction, empty_ledger, has_majority, headroom, keep_old_revisions, partition,
+    place_all, refusals, take_leaseless, untaken, waiting,
 };
 use crate::claims::rebalance::plan_moves;
 use crate::contract::{Rejection, RequestRejection};
@@ -172,7 +172,7 @@ fn predict(
     let interrupted = urls::interrupted(view, &after);
     let leaving = end_leaving(&mut after);
     let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added.clone());
-    let stay = moves.iter().filter(|change| change.action == "stay");
+    let stay = moves.iter().filter(|change| change.action() == Some(ReplicaAction::Stay));
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect_set();
     for (node, id, alloc) in leaving {
         if stay.contains(replica_text(view, &alloc.replica).as_str()) {
@@ -264,7 +264,7 @@ pub(super) fn predict_moves(
     for (relief, to) in plan_moves(after, &candidates, &mut ledger, added.into_iter()) {
         moves.push(Move {
             replica: replica_text(view, &relief.replica),
-            action: "move".into(),
+            action: ReplicaAction::Move.to_string(),
             from: node_name(after, relief.from),
             to: node_name(after, to),
             why: Vec::from(["rebalancing".to_string()]),

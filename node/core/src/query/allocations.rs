@@ -140,7 +140,8 @@ fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Op
         service: alloc.replica.service.to_string(),
         node: node_name(node.view(), at),
         node_id: at.to_string(),
-        phase: if view.is_up(at) || !alloc.holds_resources() { alloc.phase.as_str() } else { "lost" }.into(),
+        phase: if view.is_up(at) || !alloc.holds_resources() { alloc.phase.as_str() } else { AllocationRow::LOST }
+            .into(),
         ready: alloc.ready && view.is_up(at),
         revision: alloc.revision.to_string(),
         image: find_image(view, &alloc.replica, alloc.revision),
@@ -245,7 +246,7 @@ pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Wa
         service: replica.service.to_string(),
         node: String::new(),
         node_id: String::new(),
-        phase: "waiting".into(),
+        phase: AllocationRow::WAITING.into(),
         ready: false,
         revision: current.revision.to_string(),
         image: image_of(&current.service),

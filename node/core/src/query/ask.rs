@@ -26,8 +26,8 @@ use crate::contract::{Rejection, ServiceRejection};
 use crate::engine::Node;
 use crate::forecast::misses::{describe_data_home, describe_misfit};
 pub use crate::forecast::{
-    AddressMove, Change, CopyFigures, DataChange, Headroom, Move, Planned, Risk, Supposed, Survival, UrlChange,
-    list_critical_nodes, list_critical_uplinks, may_have_notes, plan, suppose,
+    AddressMove, Change, CopyFigures, DataAction, DataChange, Headroom, Move, Planned, ReplicaAction, Risk, Supposed,
+    Survival, UrlChange, list_critical_nodes, list_critical_uplinks, may_have_notes, plan, suppose,
 };
 use crate::forecast::{due, empty_ledger, index_of, refusal_text, untaken};
 use crate::rollout::dependency;

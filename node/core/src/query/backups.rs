@@ -9,7 +9,7 @@ use dunlin_gossip::time::Wall;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ProblemRow;
+use super::{BackupTargetState, ProblemRow, SubjectKind};
 use crate::contract::ProblemReason;
 use crate::data::backup::coverage::{self, Coverage};
 use crate::data::backup::schedule;
@@ -58,10 +58,12 @@ pub fn backup_targets(node: &Node, wall: Wall) -> Vec<BackupTargetRow> {
         let status = schedule::read_status(node.gossip().state(), name, wall);
         let problems = of_target(view, name, target, &status, wall);
         let state = match problems.first() {
-            Some(worst) => worst.reason.trim_start_matches("backup-"),
-            None if status.running_on.is_some() => "running",
-            None if status.completed.is_none() => "new",
-            None => "ok",
+            Some(worst) if worst.has_reason(ProblemReason::BackupDamaged) => BackupTargetState::Damaged,
+            Some(worst) if worst.has_reason(ProblemReason::BackupLate) => BackupTargetState::Late,
+            Some(_) => BackupTargetState::Failed,
+            None if status.running_on.is_some() => BackupTargetState::Running,
+            None if status.completed.is_none() => BackupTargetState::New,
+            None => BackupTargetState::Ok,
         };
         BackupTargetRow {
             name: name.clone(),
@@ -100,12 +102,12 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     for (volume, coverage) in coverage::judge_all(view) {
         let Coverage::Missing(why) = coverage else { continue };
         let text = format!("is in no backup: {why}");
-        let row = ProblemRow::new(&ProblemReason::NotBackedUp, "volume", volume.to_string(), text);
+        let row = ProblemRow::new(&ProblemReason::NotBackedUp, SubjectKind::Volume, volume.to_string(), text);
         rows.push(ProblemRow { remedy: format!("dunlin volume protect standby {volume} # or: off"), ..row });
     }
     for volume in coverage::list_uncopied(view).iter().filter(|volume| !coverage::is_declined(view, volume)) {
         let text = "is in no backup: a file server has it, or each host or replica has its own".to_string();
-        let row = ProblemRow::new(&ProblemReason::NotBackedUp, "volume", volume.to_string(), text);
+        let row = ProblemRow::new(&ProblemReason::NotBackedUp, SubjectKind::Volume, volume.to_string(), text);
         let mut services = view.services().iter();
         let remedy = match services.any(|(key, it)| list_left_behind(&key.stack, &it.service).contains(&volume.0)) {
             true => HOME_REMEDY.to_string(),
@@ -118,8 +120,10 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
 
 /// The problems of one target, worst first.
 fn of_target(view: &View, name: &str, target: &BackupTarget, status: &BackupStatus, wall: Wall) -> Vec<ProblemRow> {
-    let row =
-        |reason, text, remedy| ProblemRow { remedy, ..ProblemRow::new(&reason, "backup", name.to_string(), text) };
+    let row = |reason, text, remedy| ProblemRow {
+        remedy,
+        ..ProblemRow::new(&reason, SubjectKind::Backup, name.to_string(), text)
+    };
     let run_now = format!("dunlin backup now {name}");
     let mut rows = Vec::new();
     if let Some(damage) = &status.damage {

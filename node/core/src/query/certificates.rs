@@ -10,7 +10,7 @@ use dunlin_routes::{ChainVerdict, HostName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ProblemRow;
+use super::{CertificateState, ProblemRow, SubjectKind};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::needs::{self, Method, Need};
@@ -65,8 +65,9 @@ fn examine(node: &Node, wall: Wall) -> Vec<(CertificateRow, Vec<ProblemRow>)> {
     let limits = Limits::new(records, node.gossip());
     let needs = needs::list(node.view());
     let unused = records.certificates.iter().filter(|(key, _)| !needs.contains_key(*key));
-    let unused =
-        unused.map(|(key, it)| (CertificateRow { state: "unused".into(), ..describe(key, Some(it)) }, Vec::new()));
+    let unused = unused.map(|(key, it)| {
+        (CertificateRow { state: CertificateState::Unused.to_string(), ..describe(key, Some(it)) }, Vec::new())
+    });
     needs.iter().map(|(key, need)| examine_needed(node, &limits, key, need, now)).chain(unused).collect()
 }
 
@@ -122,13 +123,13 @@ fn examine_needed(
         }),
     };
     let state = match certificate {
-        Some(_) if !is_valid => "expired",
-        Some(_) if matches!(flaw, Some((ProblemReason::CertificateIncomplete, ..))) => "incomplete",
-        Some(_) if flaw.is_some() => "invalid",
-        Some(_) if renew_at <= now => "renewing",
-        Some(_) => "valid",
-        None if obstacle.is_some() => "failed",
-        None => "ordering",
+        Some(_) if !is_valid => CertificateState::Expired,
+        Some(_) if matches!(flaw, Some((ProblemReason::CertificateIncomplete, ..))) => CertificateState::Incomplete,
+        Some(_) if flaw.is_some() => CertificateState::Invalid,
+        Some(_) if renew_at <= now => CertificateState::Renewing,
+        Some(_) => CertificateState::Valid,
+        None if obstacle.is_some() => CertificateState::Failed,
+        None => CertificateState::Ordering,
     };
     let obstacle = obstacle.map(|(reason, text, remedy)| match certificate.is_some() {
         true => (ProblemReason::RenewalFailed, format!("is not renewed: {text}"), remedy),
@@ -141,12 +142,12 @@ fn examine_needed(
             ProblemReason::CertificateExpired => row.expires_ms,
             _ => order.failure.as_ref().map(|failure| failure.since.0),
         },
-        ..ProblemRow::new(&reason, "certificate", row.name.clone(), format!("its certificate {text}"))
+        ..ProblemRow::new(&reason, SubjectKind::Certificate, row.name.clone(), format!("its certificate {text}"))
     });
     let problems: Vec<ProblemRow> = problems.collect();
     row.used_by = need.hosts.iter().map(ToString::to_string).collect();
     row.method = method.into();
-    row.state = state.into();
+    row.state = state.to_string();
     row.next_order_ms = next_order.map(|at| at.max(now).0);
     row.node = next_order.and_then(|_| find_worker(view, node.gossip(), key)).map(|worker| node_name(view, worker));
     row.detail = match (problems.last(), certificate.and_then(|it| view.http().verdicts.get(&it.chain))) {

@@ -20,7 +20,9 @@ pub use tables::{Rows, RowsByTopic, Tables, Topic};
 
 use super::allocations::{allocation_row, finished_rows, waiting_replicas, waiting_row};
 use super::node_sites::extended_node_row;
-use super::{ExtendedAllocationRow, ProblemRow, count_replicas, miss, problems, rollouts, service_row, stack_row};
+use super::{
+    ExtendedAllocationRow, ProblemRow, ServiceState, count_replicas, miss, problems, rollouts, service_row, stack_row,
+};
 use crate::engine::Node;
 use crate::journal::Touched;
 use crate::view::Sites;
@@ -249,7 +251,8 @@ impl Feed {
         let waiting = waiting_replicas(node, [(key, current)]);
         let problems = problems::of_service(node, key, current, &waiting, &rollout, wall);
         let has_dependent_rows = self.refresh_dependent_allocations(node, key);
-        let is_at_rest = matches!(service.state.as_str(), "ready" | "complete") && service.waiting.is_empty();
+        let is_at_rest =
+            matches!(service.state(), Some(ServiceState::Ready | ServiceState::Complete)) && service.waiting.is_empty();
         if is_at_rest && problems.is_empty() && !has_dependent_rows {
             self.unsettled.remove(key);
         } else {

@@ -33,6 +33,7 @@ mod startup;
 pub mod trust;
 mod volumes;
 mod waves;
+mod words;
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -76,6 +77,10 @@ pub use rows::{
 pub use startup::{ExtendedAllocationRow, FirstStartFailureRow, ImageCheckRow, PullRow};
 pub use volumes::{VolumeRow, volumes};
 use waves::{wave_row, wave_text};
+pub use words::{
+    BackupTargetState, CertificateState, CopyStatus, MoveRowKind, MoveStatus, RevisionState, RolloutState, RouteState,
+    RunState, ServiceState, SubjectKind, ZoneRecordKind,
+};
 
 pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 use crate::contract::ProblemReason;
@@ -189,21 +194,21 @@ fn service_row(node: &Node, key: &ServiceKey, current: &InForce, wait: Wait) -> 
     let spec = &current.service.spec;
     let stopped = view.stop_of(key).map(|stopped| stopped.mode);
     let state = if stopped.is_some() {
-        "stopped"
+        ServiceState::Stopped
     } else if let Some(done) = done {
         done
     } else if wait.is_unclaimed {
-        "waiting"
+        ServiceState::Waiting
     } else if cron.is_some() && live.is_empty() {
-        if current.service.mode.count() == Some(0) { "suspended" } else { "scheduled" }
+        if current.service.mode.count() == Some(0) { ServiceState::Suspended } else { ServiceState::Scheduled }
     } else if current.service.mode.job().is_some() {
-        "running"
+        ServiceState::Running
     } else if updated < live.len() {
-        "updating"
+        ServiceState::Updating
     } else if ready < wanted {
-        "starting"
+        ServiceState::Starting
     } else {
-        "ready"
+        ServiceState::Ready
     };
     ServiceRow {
         service: key.to_string(),
@@ -218,7 +223,7 @@ fn service_row(node: &Node, key: &ServiceKey, current: &InForce, wait: Wait) -> 
         ports: port_texts(&current.service.spec),
         workload: workload_text(&current.service.spec),
         digest: images::digest(&current.service.spec).map(ToString::to_string),
-        state: state.into(),
+        state: state.to_string(),
         waiting: wait.why,
         schedule: cron.map(runs::schedule),
         next_run_ms: view
@@ -241,13 +246,13 @@ fn service_row(node: &Node, key: &ServiceKey, current: &InForce, wait: Wait) -> 
 }
 
 /// `complete` or `failed` for a job that has ended; otherwise none.
-fn done(node: &Node, key: &ServiceKey, current: &InForce, wanted: usize) -> Option<&'static str> {
+fn done(node: &Node, key: &ServiceKey, current: &InForce, wanted: usize) -> Option<ServiceState> {
     current.service.mode.job()?;
     let tally = node.view().tally(key);
     if tally.failed > 0 {
-        Some("failed")
+        Some(ServiceState::Failed)
     } else if tally.succeeded >= wanted {
-        Some("complete")
+        Some(ServiceState::Complete)
     } else {
         None
     }

@@ -10,6 +10,7 @@ use dunlin_gossip::model::{DataOwner, ImplicitData, MoveId, MoveKind, MoveOrder,
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{MoveRowKind, MoveStatus};
 use crate::data::deploy::protection::NO_DATA;
 use crate::data::moves::Phase;
 use crate::engine::Node;
@@ -55,9 +56,9 @@ pub struct MoveProgress {
 
 impl MoveProgress {
     /// The state of a move that needs an operator.
-    pub const FAILED: &str = "failed";
+    pub const FAILED: &str = MoveStatus::Failed.as_str();
 
-    fn new(state: &str, detail: impl Into<String>) -> Self {
+    fn new(state: MoveStatus, detail: impl Into<String>) -> Self {
         Self { state: state.to_string(), detail: detail.into(), ..Self::default() }
     }
 }
@@ -75,9 +76,9 @@ pub fn moves(node: &Node) -> Vec<(MoveRow, Option<(NodeId, MoveId)>)> {
         let to = node_name(view, order.to);
         let not_copied = list_not_copied(view, order);
         let kind = match order.kind {
-            MoveKind::Move => "move",
-            MoveKind::Promotion { .. } => "promote",
-            MoveKind::Restore { .. } => "restore",
+            MoveKind::Move => MoveRowKind::Move,
+            MoveKind::Promotion { .. } => MoveRowKind::Promote,
+            MoveKind::Restore { .. } => MoveRowKind::Restore,
         };
         let row = MoveRow {
             id: id.to_string(),
@@ -117,11 +118,11 @@ fn judge(view: &View, order: &MoveOrder) -> (MoveProgress, Option<NodeId>) {
     let needed = [order.to, order.worker()].into_iter().take(if is_at_source { 2 } else { 1 });
     let down = needed.rev().find(|node| !view.is_up(*node));
     match (&order.state, down) {
-        (MoveState::Failed(why), _) => (MoveProgress::new(MoveProgress::FAILED, why), None),
-        (MoveState::Cancelled, _) if is_at_source => (MoveProgress::new("cancelled", ""), None),
-        (_, Some(node)) => (MoveProgress::new("waiting", format!("{} is down", node_name(view, node))), None),
-        _ if is_at_source => (MoveProgress::new("waiting", ""), Some(order.worker())),
-        _ => (MoveProgress::new("installing", ""), Some(order.to)),
+        (MoveState::Failed(why), _) => (MoveProgress::new(MoveStatus::Failed, why), None),
+        (MoveState::Cancelled, _) if is_at_source => (MoveProgress::new(MoveStatus::Cancelled, ""), None),
+        (_, Some(node)) => (MoveProgress::new(MoveStatus::Waiting, format!("{} is down", node_name(view, node))), None),
+        _ if is_at_source => (MoveProgress::new(MoveStatus::Waiting, ""), Some(order.worker())),
+        _ => (MoveProgress::new(MoveStatus::Installing, ""), Some(order.to)),
     }
 }
 
@@ -131,14 +132,14 @@ pub fn move_progress(node: &Node, id: MoveId) -> Option<MoveProgress> {
     let run = node.mover.run(id)?;
     let error = run.error.clone().unwrap_or_default();
     Some(match run.phase {
-        Phase::Waiting(_) if run.error.is_none() => MoveProgress::new("waiting", "other moves go first"),
-        Phase::Waiting(_) => MoveProgress::new("waiting", error),
-        Phase::Copying => MoveProgress::new("copying", ""),
-        Phase::CaughtUp => MoveProgress::new("waiting", "a job that uses the data still runs"),
-        Phase::Stopping(_) => MoveProgress::new("stopping", ""),
-        Phase::Sealing(_) | Phase::Sealed => MoveProgress::new("finishing", ""),
-        Phase::Writing { is_handover: true, .. } => MoveProgress::new("finishing", ""),
-        Phase::Working | Phase::Done => MoveProgress::new("installing", ""),
+        Phase::Waiting(_) if run.error.is_none() => MoveProgress::new(MoveStatus::Waiting, "other moves go first"),
+        Phase::Waiting(_) => MoveProgress::new(MoveStatus::Waiting, error),
+        Phase::Copying => MoveProgress::new(MoveStatus::Copying, ""),
+        Phase::CaughtUp => MoveProgress::new(MoveStatus::Waiting, "a job that uses the data still runs"),
+        Phase::Stopping(_) => MoveProgress::new(MoveStatus::Stopping, ""),
+        Phase::Sealing(_) | Phase::Sealed => MoveProgress::new(MoveStatus::Finishing, ""),
+        Phase::Writing { is_handover: true, .. } => MoveProgress::new(MoveStatus::Finishing, ""),
+        Phase::Working | Phase::Done => MoveProgress::new(MoveStatus::Installing, ""),
         Phase::Failed(_) | Phase::Writing { .. } => return None,
     })
 }

@@ -10,8 +10,8 @@ use dunlin_gossip::time::{Wall, millis};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ProblemRow, problems};
-use crate::contract::{ProblemReason, Sighting};
+use super::{ProblemRow, SubjectKind, problems};
+use crate::contract::{ProblemReason, Severity, Sighting};
 use crate::engine::Node;
 use crate::notify::targets;
 use crate::text::node_name;
@@ -94,7 +94,7 @@ pub(super) fn failing_targets(node: &Node) -> Vec<ProblemRow> {
             since_ms: Some(failure.since.0),
             ..ProblemRow::new(
                 &ProblemReason::NotifyFailed,
-                "target",
+                SubjectKind::Target,
                 name,
                 format!("gets no {what}: {}", failure.error),
             )
@@ -107,7 +107,7 @@ pub(super) fn failing_targets(node: &Node) -> Vec<ProblemRow> {
 #[must_use]
 pub fn sightings(node: &Node, wall: Wall) -> Vec<Sighting> {
     // `restarted` only recalls a crash that is over, and that crash was a problem of its own.
-    let current = problems(node, wall).into_iter().filter(|row| row.reason != ProblemReason::Restarted.code());
+    let current = problems(node, wall).into_iter().filter(|row| !row.has_reason(ProblemReason::Restarted));
     let mut all = Vec::new();
     for row in current {
         let other_states = list_other_states(&row);
@@ -134,6 +134,7 @@ fn to_sighting(row: ProblemRow) -> Sighting {
     let suspected = row.key.strip_prefix(ProblemReason::NodeSuspect.code());
     let key = suspected.map_or_else(|| row.key.clone(), |node| format!("{}{node}", ProblemReason::NodeDown.code()));
     let text = shorten(&row.describe());
+    let is_error = row.severity() == Some(Severity::Error);
     Sighting {
         key: hash64(key.as_bytes()),
         since: row.since_ms.map(Wall),
@@ -141,7 +142,7 @@ fn to_sighting(row: ProblemRow) -> Sighting {
         is_effect: row.caused_by.is_some(),
         problem: ProblemSummary {
             reason: row.reason,
-            is_error: row.severity == "error",
+            is_error,
             kind: row.kind,
             subject: shorten(&row.subject),
             text,

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use self::loss::NodeLoss;
 use super::allocations::{Waiting, waiting_replicas};
 use super::waves::wave_row;
-use super::{ConflictRow, MoveProgress, MoveRow, RolloutRow, conflicts, moves, rollouts};
+use super::{ConflictRow, MoveRow, MoveStatus, RolloutRow, RolloutState, SubjectKind, conflicts, moves, rollouts};
 use crate::allocation::ending::exit_code_in;
 use crate::autoscale::Scaled;
 use crate::contract::ProblemReason;
@@ -92,13 +92,13 @@ impl ProblemRow {
         self.loss.as_ref().map_or_else(|| self.text.clone(), |loss| format!("{}{loss}", self.text))
     }
 
-    pub(super) fn new(reason: &ProblemReason, kind: &'static str, subject: String, text: String) -> Self {
+    pub(super) fn new(reason: &ProblemReason, kind: SubjectKind, subject: String, text: String) -> Self {
         Self {
             key: format!("{}:{subject}", reason.code()),
             rank: reason.rank(),
-            severity: reason.severity().into(),
+            severity: reason.severity().to_string(),
             reason: reason.code().into(),
-            kind: kind.into(),
+            kind: kind.to_string(),
             subject,
             count: 1,
             replica: None,
@@ -150,10 +150,10 @@ pub(super) fn of_data(node: &Node) -> impl Iterator<Item = ProblemRow> {
 }
 
 fn of_moves(node: &Node) -> impl Iterator<Item = ProblemRow> {
-    let failed = moves(node).into_iter().filter(|(row, _)| row.progress.state == MoveProgress::FAILED);
+    let failed = moves(node).into_iter().filter(|(row, _)| row.progress.state() == Some(MoveStatus::Failed));
     failed.map(|(MoveRow { id, kind, volumes, from, to, progress, .. }, _)| {
         let text = format!("cannot {kind} {} to {to}: {}", listed(volumes), progress.detail);
-        let row = ProblemRow::new(&ProblemReason::MoveFailed, "node", from.clone(), text);
+        let row = ProblemRow::new(&ProblemReason::MoveFailed, SubjectKind::Node, from.clone(), text);
         ProblemRow { key: format!("{}:{id}", row.key), node: Some(from), remedy: "dunlin volume ls".into(), ..row }
     })
 }
@@ -189,7 +189,7 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
         remedy: suggest_doctor(&name),
         loss: (reason == ProblemReason::NodeDown).then(|| loss::summarize(node, id)),
         since_ms: node.journal.absent_since(id).map(|since| since.0),
-        ..ProblemRow::new(&reason, "node", name, text)
+        ..ProblemRow::new(&reason, SubjectKind::Node, name, text)
     })
 }
 
@@ -216,7 +216,7 @@ pub(super) fn of_service(
 
 fn of_size(view: &View, key: &ServiceKey) -> Option<ProblemRow> {
     let scaled = Scaled::find(view, key)?;
-    let row = |reason, text| ProblemRow::new(reason, "service", key.to_string(), text);
+    let row = |reason, text| ProblemRow::new(reason, SubjectKind::Service, key.to_string(), text);
     if let Some(hold) = scaled.find_hold() {
         let text = format!("does not follow its load: {hold}");
         return Some(ProblemRow { remedy: hold.remedy()?.into(), ..row(&ProblemReason::AutoscaleBlocked, text) });
@@ -251,15 +251,15 @@ fn of_rollout(
     let (asked, _) = view.last_written(key)?;
     let failure = view.failures(key, asked).min_by_key(|failure| failure.at);
     let failed_at = failure.map(|failure| failure.at);
-    let (reason, verb, since) = match rollout.state.as_str() {
-        "failed" => (ProblemReason::RolloutFailed, "has failed", failed_at),
-        "rolling-back" => (ProblemReason::RolledBack, "is rolling back", failed_at),
-        "rolled-back" => (ProblemReason::RolledBack, "was rolled back", failed_at),
-        "paused" if rollout.updated < rollout.replicas => {
+    let (reason, verb, since) = match rollout.state()? {
+        RolloutState::Failed => (ProblemReason::RolloutFailed, "has failed", failed_at),
+        RolloutState::RollingBack => (ProblemReason::RolledBack, "is rolling back", failed_at),
+        RolloutState::RolledBack => (ProblemReason::RolledBack, "was rolled back", failed_at),
+        RolloutState::Paused if rollout.updated < rollout.replicas => {
             (ProblemReason::RolloutPaused, "has stopped", view.rollout(key).map(|(hlc, _)| hlc.wall()))
         }
-        "updating" if is_pulling(view, &key.stack) => return None,
-        "updating" if rollout.from.is_some() && !rollout.detail.is_empty() => {
+        RolloutState::Updating if is_pulling(view, &key.stack) => return None,
+        RolloutState::Updating if rollout.from.is_some() && !rollout.detail.is_empty() => {
             let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision && alloc.ready_once);
             let progress = new.map(|(.., alloc)| alloc.since).fold(current.hlc.wall(), Wall::max);
             (ProblemReason::RolloutStuck, "is stuck", Some((progress.plus(STUCK_AFTER) <= wall).then_some(progress)?))
@@ -280,7 +280,7 @@ fn of_rollout(
         exit_code: failure.and_then(|failure| exit_code_in(&failure.reason)),
         allocation: log.map(|log| log.id.to_string()),
         previous: log.is_some_and(|log| log.is_gone),
-        ..ProblemRow::new(&reason, "service", key.to_string(), text)
+        ..ProblemRow::new(&reason, SubjectKind::Service, key.to_string(), text)
     })
 }
 
@@ -288,7 +288,10 @@ fn of_rollout(
 pub(super) fn of_stack(node: &Node, stack: &StackName) -> Option<ProblemRow> {
     let wave = wave_row(node, stack).filter(|wave| wave.stays)?;
     let since_ms = node.view().wave(stack).map(|wave| wave.deployed.wall().0);
-    Some(ProblemRow { since_ms, ..ProblemRow::new(&ProblemReason::WaveStopped, "stack", stack.to_string(), wave.text) })
+    Some(ProblemRow {
+        since_ms,
+        ..ProblemRow::new(&ProblemReason::WaveStopped, SubjectKind::Stack, stack.to_string(), wave.text)
+    })
 }
 
 /// One problem for each conflict.
@@ -299,7 +302,7 @@ pub(super) fn of_conflicts(node: &Node) -> Vec<ProblemRow> {
         ProblemRow {
             remedy: "dunlin conflicts".to_string(),
             since_ms: conflict.versions.iter().map(|version| version.at_ms).max(),
-            ..ProblemRow::new(&ProblemReason::Conflict, "conflict", conflict.what, text)
+            ..ProblemRow::new(&ProblemReason::Conflict, SubjectKind::Conflict, conflict.what, text)
         }
     };
     conflicts(node).into_iter().map(row).collect()

@@ -9,6 +9,7 @@ use dunlin_gossip::model::PublicZone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ZoneRecordKind;
 use super::problems::public_zones::{find_fault, of_zone};
 use crate::engine::Node;
 use crate::http::routes;
@@ -73,10 +74,10 @@ fn build_row(view: &View, zone: &PublicZone) -> PublicZoneRow {
     } else {
         for server in name_servers(view, &zone.name) {
             kept_by.push(server.node);
-            records.push(ZoneRecordRow::new(&zone.name, "NS", &server.name));
+            records.push(ZoneRecordRow::new(&zone.name, ZoneRecordKind::Ns.as_str(), &server.name));
             for address in &server.addresses {
-                let kind = if address.is_ipv4() { "A" } else { "AAAA" };
-                records.push(ZoneRecordRow::new(&server.name, kind, &address.to_string()));
+                let kind = if address.is_ipv4() { ZoneRecordKind::A } else { ZoneRecordKind::Aaaa };
+                records.push(ZoneRecordRow::new(&server.name, kind.as_str(), &address.to_string()));
             }
         }
     }
@@ -115,7 +116,8 @@ fn list_aliases(view: &View, zone: &PublicZone) -> Vec<ZoneRecordRow> {
     for name in names {
         let is_parent = zone.name.strip_suffix(name.as_str()).is_some_and(|rest| rest.ends_with('.'));
         let is_bare = is_parent || name.split('.').count() == 2;
-        aliases.push(ZoneRecordRow::new(&name, if is_bare { "ALIAS" } else { "CNAME" }, &zone.name));
+        let kind = if is_bare { ZoneRecordKind::Alias } else { ZoneRecordKind::Cname };
+        aliases.push(ZoneRecordRow::new(&name, kind.as_str(), &zone.name));
     }
     aliases
 }

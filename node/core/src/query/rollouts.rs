@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::behind::blocking_replica;
 use super::miss::reasons;
-use super::{done, wanted, workload_text};
+use super::{RevisionState, RolloutState, ServiceState, done, wanted, workload_text};
 use crate::engine::Node;
 use crate::rollout;
 use crate::rollout::dependency;
@@ -128,40 +128,41 @@ pub(super) fn row(node: &Node, key: &ServiceKey, current: &InForce) -> RolloutRo
     let wanted = wanted(node, key, current);
     let updated = wanted.iter().filter(|replica| new.contains(&replica.slot)).count();
     let end = done(node, key, current, wanted.len()).filter(|_| is_job);
-    let is_done = if is_job { end == Some("complete") } else { updated == wanted.len() };
+    let is_done = if is_job { end == Some(ServiceState::Complete) } else { updated == wanted.len() };
     let is_back = asked != current.revision;
     let halted = rollout::halt_reason(node.view(), key);
     let is_paused = register.is_some_and(|rollout| rollout.paused);
     let canary = order.filter(|order| order.from.is_some() && !order.promoted && !order.undo && !is_back);
     let canary = canary.and_then(|order| order.policy.canary).filter(|canary| canaries_wait(canary, updated, &wanted));
     let state = if is_back && is_done {
-        "rolled-back"
+        RolloutState::RolledBack
     } else if is_paused {
-        "paused"
-    } else if halted.is_some() || end == Some("failed") {
-        "failed"
+        RolloutState::Paused
+    } else if halted.is_some() || end == Some(ServiceState::Failed) {
+        RolloutState::Failed
     } else if is_back {
-        "rolling-back"
+        RolloutState::RollingBack
     } else if is_done {
-        "done"
+        RolloutState::Done
     } else if canary.is_some() {
-        "canary"
+        RolloutState::Canary
     } else {
-        "updating"
+        RolloutState::Updating
     };
     let failures: Vec<FailureRow> = view.failures(key, asked).map(|failed| failure(node, failed)).collect();
-    let first = (state == "updating").then(|| first_unplaced(node, key, current)).flatten();
+    let is_updating = state == RolloutState::Updating;
+    let first = is_updating.then(|| first_unplaced(node, key, current)).flatten();
     let waits = first.and_then(|first| describe_unplaced(node, &first, current, &reasons(node, &first, current)));
-    let waits = waits.or_else(|| (state == "updating").then(|| failed_replica(node, key, current)).flatten());
-    let waits = waits.or_else(|| (state == "updating").then(|| blocking_replica(node, key, current)).flatten());
-    let others = (state == "updating").then(|| dependency::waits(view, key)).flatten().map(|why| why.to_string());
+    let waits = waits.or_else(|| is_updating.then(|| failed_replica(node, key, current)).flatten());
+    let waits = waits.or_else(|| is_updating.then(|| blocking_replica(node, key, current)).flatten());
+    let others = is_updating.then(|| dependency::waits(view, key)).flatten().map(|why| why.to_string());
     let detail = others.or(waits).unwrap_or_else(|| detail(key, state, &failures, halted, canary));
     // A failure after the monitor period is an ordinary crash.
     let is_way = !is_job && order.is_some_and(|order| order.from.is_some());
     let monitor = if is_way && policy.on_failure != FailureAction::Retry { policy.monitor } else { Duration::ZERO };
     RolloutRow {
         service: key.to_string(),
-        state: state.into(),
+        state: state.to_string(),
         revision: current.revision.to_string(),
         asked: asked.to_string(),
         written: last_write(node, key),
@@ -172,7 +173,9 @@ pub(super) fn row(node: &Node, key: &ServiceKey, current: &InForce) -> RolloutRo
         order: policy.order.as_str().into(),
         on_failure: policy.on_failure.as_str().into(),
         monitor_ms: millis(monitor),
-        ready_since_ms: (state == "done" && !monitor.is_zero()).then(|| ready_since(node, key, current)).flatten(),
+        ready_since_ms: (state == RolloutState::Done && !monitor.is_zero())
+            .then(|| ready_since(node, key, current))
+            .flatten(),
         canaries: register.and_then(|rollout| rollout.policy.canary).map_or(0, |canary| canary.count),
         detail,
         failures,
@@ -258,26 +261,26 @@ pub(super) fn count_wanted(node: &Node, key: &ServiceKey, current: &InForce, liv
 /// Describes what blocks a rollout, and what to do about it.
 fn detail(
     key: &ServiceKey,
-    state: &str,
+    state: RolloutState,
     failures: &[FailureRow],
     halted: Option<String>,
     canary: Option<Canary>,
 ) -> String {
     let told = failures.first().map(|f| alloc::format!("{} failed on {}: {}", f.replica, f.node, f.reason));
     match state {
-        "rolled-back" | "rolling-back" => {
+        RolloutState::RolledBack | RolloutState::RollingBack => {
             let why = told.unwrap_or_default();
             alloc::format!("{why}; deploy a fix, or retry with: dunlin rollout resume {key}")
         }
-        "paused" => alloc::format!("paused by hand; continue with: dunlin rollout resume {key}"),
-        "failed" => match halted {
+        RolloutState::Paused => alloc::format!("paused by hand; continue with: dunlin rollout resume {key}"),
+        RolloutState::Failed => match halted {
             Some(why) => {
                 alloc::format!("{why}; dunlin rollout resume {key} tries again, dunlin rollback {key} goes back")
             }
             // A failed job has no halted rollout.
             None => alloc::format!("dunlin ps and dunlin logs {key} show why; deploy again to retry it"),
         },
-        "canary" => match canary.map(|canary| canary.promotion) {
+        RolloutState::Canary => match canary.map(|canary| canary.promotion) {
             Some(Promotion::ByHealth(wait)) => {
                 alloc::format!("the others follow once the canaries have been ready for {} s", wait.as_secs())
             }
@@ -285,7 +288,7 @@ fn detail(
                 alloc::format!("if they are good: dunlin rollout promote {key}; else: dunlin rollback {key}")
             }
         },
-        _ => String::new(),
+        RolloutState::Done | RolloutState::Updating => String::new(),
     }
 }
 
@@ -339,13 +342,13 @@ fn revisions(node: &Node, key: &ServiceKey, current: &InForce, asked: RevisionId
     let row = |revision: RevisionId, at_ms, spec| RevisionRow {
         revision: revision.to_string(),
         state: if revision == current.revision {
-            "in-force"
+            RevisionState::InForce
         } else if view.failures(key, revision).next().is_some() {
-            "failed"
+            RevisionState::Failed
         } else {
-            "kept"
+            RevisionState::Kept
         }
-        .into(),
+        .to_string(),
         at_ms,
         workload: workload_text(spec),
         digest: crate::images::digest(spec).map(ToString::to_string),

@@ -13,7 +13,7 @@ use dunlin_routes::{Route, Scheme, Source};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ProblemRow, certificates};
+use super::{ProblemRow, RouteState, SubjectKind, certificates};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::routes::{ClusterRoute, has_proxy, is_enabled, list_refusals, list_rivals, predict_dormant, resolve};
@@ -52,8 +52,8 @@ impl RouteRow {
         Self { url, service: service.to_string(), source: source.as_str().into(), ..Self::default() }
     }
 
-    fn with_state(self, state: &str, detail: impl ToString) -> Self {
-        Self { state: state.into(), detail: detail.to_string(), ..self }
+    fn with_state(self, state: RouteState, detail: impl ToString) -> Self {
+        Self { state: state.to_string(), detail: detail.to_string(), ..self }
     }
 
     fn with_guess(self, guess: Option<String>) -> Self {
@@ -67,7 +67,7 @@ impl RouteRow {
     /// True if the proxies have the route.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        !matches!(self.state.as_str(), "refused" | "off")
+        !matches!(self.state(), Some(RouteState::Refused | RouteState::Off))
     }
 }
 
@@ -99,32 +99,36 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
             RouteRow { ports: ports.into_iter().collect(), ready, middlewares, ..RouteRow::new(url, service, *source) };
         let guess = guesses::describe(view, service, route, &row.ports);
         let row = if let Some(refusal) = refusal {
-            row.with_state("refused", refusal)
+            row.with_state(RouteState::Refused, refusal)
         } else if refused.iter().any(|other| hides(other, route)) {
-            row.with_state("refused", "a refused route with a higher priority takes its requests")
+            row.with_state(RouteState::Refused, "a refused route with a higher priority takes its requests")
         } else if let Some(rival) = rivals.iter().find(|rival| rival.is_older && rival.port == port.number) {
-            row.with_state("refused", format!("{} {rival}", rival.service))
+            row.with_state(RouteState::Refused, format!("{} {rival}", rival.service))
         } else if !has_proxy {
-            row.with_state("refused", "no live node of this version has the service network")
+            row.with_state(RouteState::Refused, "no live node of this version has the service network")
         } else if ready == 0 && !route.is_redirect() {
-            row.with_state("no-replica", fault.unwrap_or_default())
+            row.with_state(RouteState::NoReplica, fault.unwrap_or_default())
         } else if let Some(text) = explain_failure(view, &failures, joined) {
-            row.with_state("failing", text)
+            row.with_state(RouteState::Failing, text)
         } else if let Some(text) = unreached.first().filter(|_| unreached.len() == ready && !route.is_redirect()) {
-            row.with_state("failing", text)
+            row.with_state(RouteState::Failing, text)
         } else if !is_plain && !has_certificate {
             row.with_state(
-                "no-certificate",
+                RouteState::NoCertificate,
                 format!("{} waits for a valid certificate; see `dunlin cert ls`", route.host),
             )
         } else if !is_plain
             && let Some((_, certificate)) = presented.get(&route.host)
             && let Some((reason, text, _)) = certificates::explain_flaw(view, certificate, [&route.host])
         {
-            let state = if matches!(reason, ProblemReason::CertificateInvalid) { "no-certificate" } else { "serving" };
+            let state = if matches!(reason, ProblemReason::CertificateInvalid) {
+                RouteState::NoCertificate
+            } else {
+                RouteState::Serving
+            };
             row.with_state(state, format!("its certificate {text}"))
         } else {
-            row.with_state("serving", unreached.first().map_or("", String::as_str))
+            row.with_state(RouteState::Serving, unreached.first().map_or("", String::as_str))
         };
         rows.push(row.with_guess(guess));
     }
@@ -132,12 +136,12 @@ pub fn routes(node: &Node, wall: Wall) -> Vec<RouteRow> {
         let detail = dormant.refusal.map(|refusal| format!("it will be refused: {refusal}"));
         rows.push(
             RouteRow::new(dormant.route.url(), dormant.service, dormant.source)
-                .with_state("off", detail.unwrap_or_default()),
+                .with_state(RouteState::Off, detail.unwrap_or_default()),
         );
     }
     for (service, declared) in &view.http().declared {
         for (source, name, refusal) in declared.unusable.iter().filter(|(source, ..)| is_enabled(view, *source)) {
-            rows.push(RouteRow::new(name.clone(), service, *source).with_state("refused", refusal));
+            rows.push(RouteRow::new(name.clone(), service, *source).with_state(RouteState::Refused, refusal));
         }
     }
     if let Some(pools) = view.addressing().pools {
@@ -271,7 +275,7 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     }
     let mut rows: BTreeMap<String, ProblemRow> = BTreeMap::new();
     for (reason, service, text) in found {
-        let row = ProblemRow::new(&reason, "service", service.to_string(), text);
+        let row = ProblemRow::new(&reason, SubjectKind::Service, service.to_string(), text);
         rows.entry(row.key.clone()).or_insert_with(|| ProblemRow { remedy: "dunlin route ls".into(), ..row });
     }
     rows.into_values().chain(certificates::problems(node, wall)).collect()

@@ -2,11 +2,12 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{Cron, ServiceKey, Slot};
 
+use super::RunState;
 use super::rows::RunRow;
 use crate::view::View;
 
@@ -55,18 +56,18 @@ pub(super) fn runs(view: &View, service: &ServiceKey, cron: &Cron) -> Vec<RunRow
     let wanted = usize::try_from(cron.job.completions).unwrap_or(usize::MAX);
     let row = |(due, sum): (u64, Sum)| {
         let state = if sum.live > 0 {
-            "running"
+            RunState::Running
         } else if sum.failed > 0 {
-            "failed"
+            RunState::Failed
         } else if sum.succeeded >= wanted || !view.is_open_run(service, due) {
-            "succeeded"
+            RunState::Succeeded
         } else {
-            "waiting"
+            RunState::Waiting
         };
-        let is_over = matches!(state, "failed" | "succeeded");
+        let is_over = matches!(state, RunState::Failed | RunState::Succeeded);
         RunRow {
             due_ms: due.saturating_mul(1_000),
-            state: state.into(),
+            state: state.to_string(),
             succeeded: sum.succeeded,
             failed: sum.failed,
             began_ms: sum.began,

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::CopyStatus;
 use crate::data::failover::conditions::{
     Unarmed, awaits_takeover, find_standby, find_successor, is_armed, is_being_restored, is_outvoted,
 };
@@ -100,7 +101,7 @@ pub(super) fn describe_hold(view: &View, node: NodeId, alloc: &Allocation) -> Op
 }
 
 /// The state of a volume's copy, and the notes about it.
-fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Home) -> (&'static str, Vec<String>) {
+fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Home) -> (CopyStatus, Vec<String>) {
     let olds =
         view.copies.old_data.values().filter(|old| !old.is_released && view.old_members(old).contains_key(volume));
     let mut notes: Vec<String> = olds
@@ -140,21 +141,21 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
             None => None,
         };
         notes.extend(why.map(|why| format!("not copied: {why}")));
-        return ("none", notes);
+        return (CopyStatus::Missing, notes);
     };
     let standby = group.standby.map(|node| home_name(view, node)).unwrap_or_default();
     let (state, note) = match &group.state {
-        _ if view.is_home_downgraded(group) => ("behind", Some(format!("behind: {OLDER}"))),
-        CopyState::Missing(why) => ("none", Some(format!("no standby: {why}"))),
-        CopyState::Copying => ("copying", None),
-        CopyState::Current => ("current", None),
-        CopyState::Behind { why, .. } => ("behind", Some(format!("behind: {why}"))),
+        _ if view.is_home_downgraded(group) => (CopyStatus::Behind, Some(format!("behind: {OLDER}"))),
+        CopyState::Missing(why) => (CopyStatus::Missing, Some(format!("no standby: {why}"))),
+        CopyState::Copying => (CopyStatus::Copying, None),
+        CopyState::Current => (CopyStatus::Current, None),
+        CopyState::Behind { why, .. } => (CopyStatus::Behind, Some(format!("behind: {why}"))),
         CopyState::Diverged(name) => {
             let home = home_name(view, group.home);
             let remedy =
                 format!("take the copy with `dunlin volume promote {name}`, or run `dunlin volume home {name} {home}`");
             let cause = format!("it is missing on {home}, or older than its copy on {standby}");
-            ("diverged", Some(format!("nothing starts, because {cause}; undo a rename, or {remedy}")))
+            (CopyStatus::Diverged, Some(format!("nothing starts, because {cause}; undo a rename, or {remedy}")))
         }
     };
     notes.extend(note);

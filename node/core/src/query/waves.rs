@@ -34,7 +34,8 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
             (Some(Outcome::Well), Some(MemberState::Alive)) => ("well", outcome_text(Outcome::Well)),
             (None, Some(MemberState::Alive)) => ("acting", "not healthy for long enough yet"),
         };
-        stays |= matches!(state, "restarted" | "left-out" | "refused" | "left");
+        stays |= matches!(said, Some(Outcome::Restarted | Outcome::LeftOut | Outcome::Refused));
+        stays |= matches!(is_there, Some(MemberState::Left) | None);
         let name = node_name(node.view(), *first);
         words.push(alloc::format!("{name}: {words_of}"));
         nodes.push(WaveNodeRow { node: name, state: state.into() });

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dunlin_api::{CheckRow, PublicZoneRow, Verdict, ZoneRecordRow};
+use dunlin_core::query::ZoneRecordKind;
 use dunlin_core::text::listed;
 use dunlin_dns::{Lookup, LookupType, look_up};
 use dunlin_drivers::resolv_conf::{PORT, servers};
@@ -61,7 +62,8 @@ async fn check_zone(resolver: SocketAddr, row: &PublicZoneRow, me: &str) -> Chec
 
 async fn check_delegation(resolver: SocketAddr, row: &PublicZoneRow, me: &str) -> CheckRow {
     let zone = &row.address;
-    let of_servers: Vec<&ZoneRecordRow> = row.records.iter().filter(|it| it.kind == "A" || it.kind == "AAAA").collect();
+    let of_servers: Vec<&ZoneRecordRow> =
+        row.records.iter().filter(|it| matches!(it.kind(), Some(ZoneRecordKind::A | ZoneRecordKind::Aaaa))).collect();
     let (answer, of_parent, are_present, silent) = tokio::join!(
         look_up(resolver, zone, LookupType::Ns),
         timeout(PARENT_TIMEOUT, ask_parent(resolver, zone)),
@@ -92,7 +94,7 @@ fn judge_delegation(
 ) -> CheckRow {
     let zone = &row.address;
     let delegated = of_parent.unwrap_or(answered);
-    let wanted = || row.records.iter().filter(|record| record.kind == "NS");
+    let wanted = || row.records.iter().filter(|record| record.kind() == Some(ZoneRecordKind::Ns));
     missing.extend(wanted().filter(|record| !delegated.contains(&record.value)).map(describe));
     if !missing.is_empty() {
         return check(ZONE, Verdict::Fail, format!("missing: {}", missing.join(", ")), CREATE);
@@ -125,7 +127,7 @@ fn judge_delegation(
 /// because its own query does not cross the provider's firewall, and a NAT may not send it back.
 async fn find_silent_servers(row: &PublicZoneRow, me: &str, port: u16) -> Vec<String> {
     // The row lists the nodes in the order of their NS records.
-    let servers = row.kept_by.iter().zip(row.records.iter().filter(|record| record.kind == "NS"));
+    let servers = row.kept_by.iter().zip(row.records.iter().filter(|record| record.kind() == Some(ZoneRecordKind::Ns)));
     let mut targets: Vec<(&str, SocketAddr)> = Vec::new();
     for (node, server) in servers {
         if node == me {
@@ -181,15 +183,18 @@ async fn ask_parent(resolver: SocketAddr, zone: &str) -> Option<Vec<String>> {
 }
 
 async fn has_address(resolver: SocketAddr, record: &ZoneRecordRow) -> bool {
-    let kind = if record.kind == "A" { LookupType::A } else { LookupType::Aaaa };
+    let kind = if record.kind() == Some(ZoneRecordKind::A) { LookupType::A } else { LookupType::Aaaa };
     let found = look_up(resolver, &record.name, kind).await.unwrap_or_default();
     found.addresses.iter().any(|address| address.to_string() == record.value)
 }
 
 /// Checks that the routes' names point at a public name. A name without routes gets no line.
 async fn check_routes(resolver: SocketAddr, row: &PublicZoneRow) -> Option<CheckRow> {
-    let records: Vec<&ZoneRecordRow> =
-        row.records.iter().filter(|record| record.kind == "CNAME" || record.kind == "ALIAS").collect();
+    let records: Vec<&ZoneRecordRow> = row
+        .records
+        .iter()
+        .filter(|record| matches!(record.kind(), Some(ZoneRecordKind::Cname | ZoneRecordKind::Alias)))
+        .collect();
     if records.is_empty() {
         return None;
     }
@@ -215,7 +220,7 @@ async fn has_alias(resolver: SocketAddr, record: &ZoneRecordRow, row: &PublicZon
 fn is_alias(found: &Lookup, record: &ZoneRecordRow, row: &PublicZoneRow) -> bool {
     let below_zone = format!(".{}", row.address);
     let has_cname = found.aliases.iter().any(|target| *target == row.address || target.ends_with(&below_zone));
-    has_cname || (record.kind == "ALIAS" || row.hook.is_some()) && leads_to_entries(found, row)
+    has_cname || (record.kind() == Some(ZoneRecordKind::Alias) || row.hook.is_some()) && leads_to_entries(found, row)
 }
 
 fn leads_to_entries(found: &Lookup, row: &PublicZoneRow) -> bool {

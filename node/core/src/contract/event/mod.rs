@@ -75,6 +75,11 @@ macro_rules! event_kinds {
             $($(#[$doc])+ $variant($type),)+
         }
 
+        dunlin_gossip::word_enum! {
+            /// The kind of an event, without its content.
+            pub enum EventKind { $($kind => $variant,)+ }
+        }
+
         impl EventReason {
             /// Each kind, with the codes of its events and their meanings.
             pub const KINDS: &[(&str, &[(&str, &str)])] = &[$(($kind, <$type>::CODES)),+];

@@ -11,6 +11,7 @@ use super::ProblemRow;
 use super::public_zones::of_zone;
 use crate::contract::ProblemReason;
 use crate::network::floating::{lost_owner, may_own, statuses};
+use crate::query::SubjectKind;
 use crate::text::{mac_text, node_name};
 use crate::view::View;
 
@@ -54,5 +55,5 @@ pub(in crate::query) fn of_address(view: &View, address: IpAddr, options: &Float
         None => (ProblemReason::AddressUnowned, "has no owner: no live node may hold it".to_string()),
     };
     let remedy = "dunlin address ls".to_string();
-    Some(ProblemRow { node, remedy, ..ProblemRow::new(&reason, "address", address.to_string(), text) })
+    Some(ProblemRow { node, remedy, ..ProblemRow::new(&reason, SubjectKind::Address, address.to_string(), text) })
 }

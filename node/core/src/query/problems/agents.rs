@@ -14,6 +14,7 @@ use dunlin_gossip::model::{AgentFault, FaultKind};
 use super::{ProblemRow, suggest_doctor};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::query::SubjectKind;
 use crate::registries::logins;
 use crate::text::{listed, node_name};
 use crate::view::View;
@@ -67,7 +68,7 @@ fn of_logins(node: &Node, faults: &[(NodeId, &AgentFault)]) -> Vec<ProblemRow> {
         rows.push(ProblemRow {
             remedy: format!("dunlin registry login {registry}"),
             since_ms: Some(first.since.0),
-            ..ProblemRow::new(&ProblemReason::LoginRejected, "registry", registry, text)
+            ..ProblemRow::new(&ProblemReason::LoginRejected, SubjectKind::Registry, registry, text)
         });
     }
     rows
@@ -81,7 +82,7 @@ fn of_duplicates(view: &View, faults: &[(NodeId, &AgentFault)]) -> Vec<ProblemRo
         let Some(original) = view.nodes().keys().find(|known| known.to_string() == id) else { continue };
         let name = node_name(view, *original);
         let text = format!("has a copy at {address}, which was turned away; separate it, or delete it");
-        let row = ProblemRow::new(&ProblemReason::DuplicateNode, "node", name.clone(), text);
+        let row = ProblemRow::new(&ProblemReason::DuplicateNode, SubjectKind::Node, name.clone(), text);
         rows.entry(&fault.subject).or_insert_with(|| ProblemRow {
             key: format!("{}:{id}:{address}", row.key),
             node: Some(name),
@@ -97,7 +98,8 @@ fn of_duplicates(view: &View, faults: &[(NodeId, &AgentFault)]) -> Vec<ProblemRo
 fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
     let AgentFault { kind, subject, detail, since } = fault;
     let name = node_name(view, id);
-    let of_node = |reason, what: &str| ProblemRow::new(reason, "node", name.clone(), format!("{what}: {detail}"));
+    let of_node =
+        |reason, what: &str| ProblemRow::new(reason, SubjectKind::Node, name.clone(), format!("{what}: {detail}"));
     let of_other =
         |reason, kind, what: &str| ProblemRow::new(reason, kind, subject.clone(), format!("{what}: {detail}"));
     let row = match *kind {
@@ -118,12 +120,16 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         FaultKind::SOCKETS_CLOSED => of_node(&ProblemReason::SocketsClosed, "cannot open the cluster's Docker sockets"),
         FaultKind::ZONE_UNSERVED => of_node(&ProblemReason::ZoneUnserved, "does not answer for the public zone"),
         FaultKind::ZONE_HOOK_FAILED => of_node(&ProblemReason::ZoneHookFailed, "the hook of the public name fails"),
-        FaultKind::IMAGE_NOT_COPIED => {
-            of_other(&ProblemReason::ImageNotCopied, "image", &format!("no other node takes a copy from {name}"))
-        }
-        FaultKind::VOLUME_UNPROTECTED => {
-            of_other(&ProblemReason::VolumeUnprotected, "volume", &format!("a prune on {name} could delete it"))
-        }
+        FaultKind::IMAGE_NOT_COPIED => of_other(
+            &ProblemReason::ImageNotCopied,
+            SubjectKind::Image,
+            &format!("no other node takes a copy from {name}"),
+        ),
+        FaultKind::VOLUME_UNPROTECTED => of_other(
+            &ProblemReason::VolumeUnprotected,
+            SubjectKind::Volume,
+            &format!("a prune on {name} could delete it"),
+        ),
         FaultKind(number) => of_node(&ProblemReason::AgentFault, &format!("has a fault of kind {number} {subject}")),
     };
     let is_known_to_doctor = matches!(

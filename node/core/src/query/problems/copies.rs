@@ -17,6 +17,7 @@ use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, 
 use crate::data::standby::scope::list_named;
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
+use crate::query::SubjectKind;
 use crate::query::volumes::{OLDER, OUTVOTED};
 use crate::text::{listed, node_name, span};
 use crate::view::View;
@@ -31,8 +32,13 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     for (id, group) in view.data_groups().iter().filter(|(_, group)| view.is_at_home(group)) {
         let mut own = of_group(node, *id, group);
         if let Some(first) = group.members.keys().next().filter(|_| is_outvoted(view, voters, *id, group)) {
-            own.retain(|row| row.reason != ProblemReason::HomeDown.code());
-            let row = ProblemRow::new(&ProblemReason::NoMajority, "volume", first.to_string(), OUTVOTED.to_string());
+            own.retain(|row| !row.has_reason(ProblemReason::HomeDown));
+            let row = ProblemRow::new(
+                &ProblemReason::NoMajority,
+                SubjectKind::Volume,
+                first.to_string(),
+                OUTVOTED.to_string(),
+            );
             own.push(ProblemRow { remedy: "dunlin nodes".to_string(), ..row });
         } else {
             own.extend(of_failover(node, *id, group, wall));
@@ -82,7 +88,7 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     let row = |reason: ProblemReason, volume: String, text: String, remedy: String| ProblemRow {
         node: Some(home.clone()),
         remedy,
-        ..ProblemRow::new(&reason, "volume", volume, text)
+        ..ProblemRow::new(&reason, SubjectKind::Volume, volume, text)
     };
     let asked =
         group.excluded.iter().filter(|(name, _)| view.protection_of(name).is_some_and(|it| it.size_limit.is_none()));
@@ -203,7 +209,7 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
         node: Some(home),
         remedy,
         caused_by,
-        ..ProblemRow::new(&reason, "volume", first.to_string(), text)
+        ..ProblemRow::new(&reason, SubjectKind::Volume, first.to_string(), text)
     })
 }
 
@@ -218,7 +224,7 @@ fn of_processor(view: &View, group: &DataGroup) -> Option<ProblemRow> {
     let standby = node_name(view, group.standby?);
     let remedy =
         format!("dunlin volume protect {level} {} --on {standby} # to accept that; or add a host", quoted(&first));
-    let row = ProblemRow::new(&ProblemReason::StandbyOtherProcessor, "volume", first, text);
+    let row = ProblemRow::new(&ProblemReason::StandbyOtherProcessor, SubjectKind::Volume, first, text);
     Some(ProblemRow { node: Some(home_name(view, group.home)), remedy, ..row })
 }
 
@@ -288,7 +294,7 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
         }
         (None, _) => return None,
     };
-    Some(ProblemRow { node: Some(node), remedy, ..ProblemRow::new(&reason, "volume", first, text) })
+    Some(ProblemRow { node: Some(node), remedy, ..ProblemRow::new(&reason, SubjectKind::Volume, first, text) })
 }
 
 #[cfg(test)]

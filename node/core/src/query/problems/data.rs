@@ -11,6 +11,7 @@ use crate::contract::ProblemReason;
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::data::deploy::protection::has_other_host;
 use crate::forecast::misses::home_name;
+use crate::query::SubjectKind;
 use crate::text::listed;
 use crate::view::implicit::{is_superseded, may_tie};
 use crate::view::mounts::is_provided;
@@ -30,7 +31,7 @@ fn of_host_paths(view: &View, key: &ServiceKey, current: &InForce) -> Option<Pro
         return None;
     }
     let text = format!("would start on another host without its data in {}", listed(paths.into_iter().collect()));
-    let row = ProblemRow::new(&ProblemReason::NoHome, "service", key.to_string(), text);
+    let row = ProblemRow::new(&ProblemReason::NoHome, SubjectKind::Service, key.to_string(), text);
     Some(ProblemRow { remedy: HOME_REMEDY.to_string(), ..row })
 }
 
@@ -90,6 +91,6 @@ fn row(view: &View, reason: &ProblemReason, key: &ServiceKey, home: &Home, text:
     ProblemRow {
         node: Some(home_name(view, home.node)),
         since_ms: Some(home.since.wall().0),
-        ..ProblemRow::new(reason, "service", key.to_string(), text)
+        ..ProblemRow::new(reason, SubjectKind::Service, key.to_string(), text)
     }
 }

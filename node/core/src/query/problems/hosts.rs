@@ -9,6 +9,7 @@ use dunlin_gossip::model::HostFault;
 use super::{ProblemRow, count_of, suggest_doctor};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::query::SubjectKind;
 use crate::text::node_name;
 
 /// The problems of all hosts' engines and disks.
@@ -42,7 +43,7 @@ pub(in crate::query) fn of_host(node: &Node, id: NodeId) -> Vec<ProblemRow> {
             node: Some(name.clone()),
             remedy: suggest_doctor(&name),
             since_ms: Some(since.0),
-            ..ProblemRow::new(&reason, "node", name.clone(), text)
+            ..ProblemRow::new(&reason, SubjectKind::Node, name.clone(), text)
         });
     }
     rows

@@ -11,6 +11,7 @@ use dunlin_gossip::model::{Allocation, NetworkFaults};
 use super::{ProblemRow, suggest_doctor};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::query::SubjectKind;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -49,7 +50,7 @@ fn of_host(view: &View, node: NodeId) -> Vec<ProblemRow> {
             key: format!("{}:{name}:{node}", reason.code()),
             node: Some(name.clone()),
             remedy: suggest_doctor(&name),
-            ..ProblemRow::new(&reason, "node", name, text)
+            ..ProblemRow::new(&reason, SubjectKind::Node, name, text)
         }
     });
     rows.collect()

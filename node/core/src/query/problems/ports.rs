@@ -16,6 +16,7 @@ use crate::http::routes;
 use crate::network::cluster_ports::can_have_forwarded_ports;
 use crate::network::open_ports::{OpenPorts, is_outside};
 use crate::network::openings::find_closures;
+use crate::query::SubjectKind;
 use crate::text::{listed, node_name};
 use crate::view::headers::{header_of, live_headers};
 use crate::view::{InForce, View};
@@ -49,7 +50,7 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
             rows.push(ProblemRow {
                 key: format!("{}:{name}:{id}:{port}", ProblemReason::PortTaken.code()),
                 node: Some(name.clone()),
-                ..ProblemRow::new(&ProblemReason::PortTaken, "node", name, text)
+                ..ProblemRow::new(&ProblemReason::PortTaken, SubjectKind::Node, name, text)
             });
         }
     }
@@ -78,7 +79,7 @@ fn list_exposed_ports(view: &View) -> Vec<ProblemRow> {
              and x-dunlin.publish: public keeps it",
             listed(addresses.iter().map(ToString::to_string).collect())
         );
-        rows.push(ProblemRow::new(&ProblemReason::PortExposed, "service", key.to_string(), text));
+        rows.push(ProblemRow::new(&ProblemReason::PortExposed, SubjectKind::Service, key.to_string(), text));
     }
     rows
 }
@@ -113,7 +114,7 @@ fn unused_addresses(view: &View) -> Vec<ProblemRow> {
             "deploy it again, without `mode: host` or `publish: host`"
         };
         let text = format!("no port is open at this floating address; to open those of {example}, {remedy}");
-        ProblemRow::new(&ProblemReason::AddressUnserved, "address", address.to_string(), text)
+        ProblemRow::new(&ProblemReason::AddressUnserved, SubjectKind::Address, address.to_string(), text)
     });
     rows.collect()
 }
@@ -135,7 +136,7 @@ pub(super) fn of_service(view: &View, key: &ServiceKey, current: &InForce) -> Op
     Some(ProblemRow {
         remedy: super::suggest_doctor(&first),
         node: Some(first),
-        ..ProblemRow::new(&ProblemReason::AddressUnserved, "service", key.to_string(), text)
+        ..ProblemRow::new(&ProblemReason::AddressUnserved, SubjectKind::Service, key.to_string(), text)
     })
 }
 
@@ -174,6 +175,6 @@ pub(super) fn of_closures(view: &View, key: &ServiceKey, current: &InForce) -> O
     );
     Some(ProblemRow {
         node: Some(entry),
-        ..ProblemRow::new(&ProblemReason::PublicPortClosed, "service", key.to_string(), text)
+        ..ProblemRow::new(&ProblemReason::PublicPortClosed, SubjectKind::Service, key.to_string(), text)
     })
 }

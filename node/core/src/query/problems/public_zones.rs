@@ -8,6 +8,7 @@ use dunlin_gossip::model::{FaultKind, PublicZone};
 use super::ProblemRow;
 use crate::contract::ProblemReason;
 use crate::public_zone::find_keeper;
+use crate::query::SubjectKind;
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::headers::live_headers;
@@ -23,7 +24,7 @@ pub(in crate::query) fn of_zone(view: &View, zone: &PublicZone) -> Option<Proble
     } else {
         "leads nowhere: the internet reaches no live node"
     };
-    let row = ProblemRow::new(&ProblemReason::ZoneUnserved, "address", zone.name.clone(), text.to_string());
+    let row = ProblemRow::new(&ProblemReason::ZoneUnserved, SubjectKind::Address, zone.name.clone(), text.to_string());
     let role = if zone.hook.is_some() { "hook" } else { "zone" };
     Some(ProblemRow { key: format!("{}:{role}", row.key), remedy: "dunlin nodes".to_string(), ..row })
 }

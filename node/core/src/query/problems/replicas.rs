@@ -18,6 +18,7 @@ use crate::allocation::ending::{describe_past_wait, exit_code_in, is_lease_stop}
 use crate::contract::{ProblemReason, WaitReason};
 use crate::engine::Node;
 use crate::journal::Crashes;
+use crate::query::SubjectKind;
 use crate::query::allocations::Waiting;
 use crate::text::{self, RESTART_SHOWN, RUN_ONCE_HINT, node_name, replica_text};
 use crate::view::InForce;
@@ -279,7 +280,7 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
         restarts,
         allocation: log.map(|log| log.id.to_string()),
         previous: log.is_some_and(|log| log.is_gone),
-        ..ProblemRow::new(&example.reason, "service", example.replica.service.to_string(), text)
+        ..ProblemRow::new(&example.reason, SubjectKind::Service, example.replica.service.to_string(), text)
     }
 }
 
