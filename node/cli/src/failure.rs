@@ -4,6 +4,7 @@ use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use dunlin_api::ErrorBody;
+use dunlin_core::contract::RejectionKind;
 
 /// The kind of a failure, which sets the exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,18 +67,18 @@ impl Failure {
 
     /// Converts an error response of the API.
     pub(crate) fn from_api(body: ErrorBody) -> Self {
-        let kind = match body.kind.as_str() {
-            "bad-request" | "not-found" | "method-not-allowed" => Kind::Usage,
-            "timed-out" => Kind::TimedOut,
+        let kind = match body.kind() {
+            Some(RejectionKind::BadRequest | RejectionKind::NotFound | RejectionKind::MethodNotAllowed) => Kind::Usage,
+            Some(RejectionKind::TimedOut) => Kind::TimedOut,
             _ => Kind::Failed,
         };
         let is_at_stream_limit = body.reason.as_deref() == Some("too-many-streams");
         let cause = match body.reason.as_deref() {
             // Older agents send no reason.
-            Some("no-such-route") | None if body.kind == "not-found" => Cause::NoRoute,
+            Some("no-such-route") | None if body.kind() == Some(RejectionKind::NotFound) => Cause::NoRoute,
             Some("secret-exists") => Cause::SecretExists,
             Some("not-logged-in") => Cause::NotLoggedIn,
-            _ if body.kind == "denied" => Cause::Denied,
+            _ if body.kind() == Some(RejectionKind::Denied) => Cause::Denied,
             _ => Cause::Other,
         };
         Self { kind, cause, is_at_stream_limit, message: body.error, remedy: body.remedy }

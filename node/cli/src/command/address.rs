@@ -90,7 +90,7 @@ fn add(client: &Client, address: IpAddr, args: &AddressAdd) -> CommandResult {
     std::thread::sleep(CHANGE_DELAY);
     let row = wait_for_outcome(&client.at_least(Some(written.hlc)), &address)?;
     let problem = format!("{address} {}", cell(&row.detail));
-    if row.state == ProblemReason::AddressInUse.code() {
+    if row.has_problem(ProblemReason::AddressInUse) {
         if is_new {
             client.call(RemoveAddress { id: address, force: true }, WRITE_TIMEOUT)?;
         }
@@ -108,7 +108,7 @@ fn add(client: &Client, address: IpAddr, args: &AddressAdd) -> CommandResult {
 
 /// Fails if an address that stays added does not work yet.
 fn check_outcome(row: &AddressRow, problem: String, code: ExitCode) -> CommandResult {
-    if row.state == AddressRow::HOOK_RUNNING {
+    if row.is_hook_running() {
         let problem = format!("the hook of {} has not ended yet", row.address);
         return Err(Failure::new(Kind::TimedOut, problem, "see `dunlin address ls`"));
     }
@@ -125,10 +125,12 @@ fn wait_for_outcome(client: &Client, address: &str) -> Result<AddressRow, Failur
     loop {
         let row = client.get(ListAddresses)?.into_iter().find(|row| row.address == address);
         let row = row.ok_or_else(|| Failure::failed(format!("{address} was removed meanwhile")))?;
-        let patience = match row.state.as_str() {
-            AddressRow::HOOK_RUNNING => OWNER_TIMEOUT + HOOK_TIMEOUT,
-            state if state == ProblemReason::AddressUnowned.code() => OWNER_TIMEOUT,
-            _ => Duration::ZERO,
+        let patience = if row.is_hook_running() {
+            OWNER_TIMEOUT + HOOK_TIMEOUT
+        } else if row.has_problem(ProblemReason::AddressUnowned) {
+            OWNER_TIMEOUT
+        } else {
+            Duration::ZERO
         };
         if start.elapsed() >= patience {
             return Ok(row);

@@ -15,6 +15,7 @@ use dunlin_api::{
     Password, RemoveBackupTarget,
 };
 use dunlin_core::data::backup::summary::shorten_id;
+use dunlin_core::query::BackupTargetState;
 use dunlin_core::text::{listed, span};
 
 use self::progress::with_traffic;
@@ -62,7 +63,7 @@ pub(super) fn run(client: &Client, args: &Backup) -> CommandResult {
 
 /// Prints the damage that the last check of a target has found.
 fn remark_on_damage(client: &Client, target: Option<&str>) -> Result<(), Failure> {
-    for row in client.get(ListBackupTargets)?.iter().filter(|row| row.state == "damaged") {
+    for row in client.get(ListBackupTargets)?.iter().filter(|row| row.state() == Some(BackupTargetState::Damaged)) {
         if target.is_none_or(|target| target == row.name || target == row.location) {
             remark(&format!("until `dunlin backup check` passes, {} ", row.name), row.problems.first());
         }
@@ -243,7 +244,10 @@ fn print_targets(rows: &[BackupTargetRow]) -> Result<(), Failure> {
     let mut table = Table::new(&["NAME", "STATE", "LAST", "NEXT", "SIZE", "KEEPS", "LOCATION"]);
     for row in rows {
         let last = row.last_ms.map_or_else(|| "never".to_owned(), |at| format!("{} ago", render::age(at)));
-        let next = row.next_ms.filter(|_| row.state != "running").and_then(|at| at.checked_sub(render::now_ms()));
+        let next = row
+            .next_ms
+            .filter(|_| row.state() != Some(BackupTargetState::Running))
+            .and_then(|at| at.checked_sub(render::now_ms()));
         let next = next.map_or_else(|| "now".to_owned(), |ms| format!("in {}", span(ms / 1_000)));
         let location =
             row.node.as_ref().map_or_else(|| row.location.clone(), |node| format!("{} on {node}", row.location));

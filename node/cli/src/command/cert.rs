@@ -12,6 +12,7 @@ use dunlin_api::{
 use dunlin_certs::bundle::Bundle;
 use dunlin_certs::x509::{self, Pair};
 use dunlin_core::http::needs::LETS_ENCRYPT;
+use dunlin_core::query::CertificateState;
 
 use super::listing::{fetch, show};
 use super::route::{TIMEOUT, show_setting};
@@ -146,7 +147,9 @@ fn print_certificates(rows: Vec<CertificateRow>) -> Result<(), Failure> {
     for row in rows.iter().filter(|row| !row.detail.is_empty()) {
         eprintln!("{}: {}", row.name, cell(&row.detail));
     }
-    if rows.iter().any(|row| row.state != "unused" && row.directory.as_deref() == Some(LETS_ENCRYPT_STAGING)) {
+    if rows.iter().any(|row| {
+        row.state() != Some(CertificateState::Unused) && row.directory.as_deref() == Some(LETS_ENCRYPT_STAGING)
+    }) {
         eprintln!("browsers do not trust the staging server; for real certificates: dunlin cert acme letsencrypt");
     }
     Ok(())

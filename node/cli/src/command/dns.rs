@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_api::{ExportZone, ResolveName, ResolvedName};
+use dunlin_api::{ExportZone, NameStanding, ResolveName, ResolvedName};
 use dunlin_dns::{DnsConfig, DnsServer};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -39,11 +39,13 @@ fn query(client: &Client, args: &DnsQuery) -> CommandResult {
 }
 
 fn print_resolved(answer: ResolvedName) -> Result<(), Failure> {
-    let standing = match (answer.standing.as_str(), answer.records.is_empty()) {
-        ("exists", true) => "exists, without records (NODATA)",
-        ("exists", false) => "exists",
-        ("nothing", _) => "does not exist (NXDOMAIN)",
-        ("forwarded", _) => "is outside the zone: forwarded to --dns-forward, or else to this host's resolvers",
+    let standing = match (answer.standing(), answer.records.is_empty()) {
+        (Some(NameStanding::Exists), true) => "exists, without records (NODATA)",
+        (Some(NameStanding::Exists), false) => "exists",
+        (Some(NameStanding::Nothing), _) => "does not exist (NXDOMAIN)",
+        (Some(NameStanding::Forwarded), _) => {
+            "is outside the zone: forwarded to --dns-forward, or else to this host's resolvers"
+        }
         _ => "is outside the zone: REFUSED; `dunlin agent --dns-forward ADDR` would forward it",
     };
     render::print_line(&format!("{} {standing}", answer.name))?;

@@ -104,7 +104,7 @@ fn choose_allocation(client: &Client, what: &str) -> Result<String, Failure> {
         let names = Vec::from_iter(services).join(" or ");
         return Err(Failure::usage(format!("{what} is ambiguous: {names}"), "name it as STACK/SERVICE"));
     }
-    let runs = |row: &&&AllocationRow| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy");
+    let runs = |row: &&&AllocationRow| row.is_running();
     // Prefer the first ready replica, else the first running one.
     match matching.iter().filter(runs).min_by_key(|row| !row.ready) {
         Some(row) => {

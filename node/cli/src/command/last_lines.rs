@@ -12,6 +12,8 @@ use dunlin_api::{
     AllocationRow, FailureRow, ListAllocations, ListPastAllocations, ListRollouts, PastAllocationRow, ReadLogs,
     ReadTimedLogs, RolloutRow,
 };
+use dunlin_core::query::RolloutState;
+use dunlin_gossip::model::Phase;
 
 use super::logs::note;
 use crate::client::Client;
@@ -50,7 +52,7 @@ impl Source {
 
 /// Shows the failing ones among these rows of `ps`.
 pub(super) fn show_allocations(client: &Client, mut rows: Vec<AllocationRow>) {
-    rows.retain(|row| is_failing(row) || is_waiting(row));
+    rows.retain(|row| is_failing(row) || row.is_waiting());
     if !rows.is_empty() {
         show(client, move |client| find_failed(client, &rows));
     }
@@ -67,7 +69,7 @@ pub(super) fn show_replica(client: &Client, replica: String) {
 
 /// Shows the replicas that failed these rollouts, or hold them up.
 pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
-    rollouts.retain(|row| row.state != "done" || !row.failures.is_empty());
+    rollouts.retain(|row| row.state() != Some(RolloutState::Done) || !row.failures.is_empty());
     if rollouts.is_empty() {
         return;
     }
@@ -115,22 +117,18 @@ fn fetch_past(client: &Client) -> Vec<PastAllocationRow> {
 }
 
 fn is_failing(row: &AllocationRow) -> bool {
-    match row.phase.as_str() {
-        "failed" | "unhealthy" => true,
-        "pending" | "starting" | "running" => !row.ready && row.restarts > 0,
+    match row.phase() {
+        Some(Phase::Failed | Phase::Unhealthy) => true,
+        Some(Phase::Pending | Phase::Starting | Phase::Running) => !row.ready && row.restarts > 0,
         _ => false,
     }
 }
 
-fn is_waiting(row: &AllocationRow) -> bool {
-    row.phase == "waiting"
-}
-
 /// The failing rows, and for a waiting replica the allocation that its node gave up after crashes.
 fn find_failed(client: &Client, rows: &[AllocationRow]) -> Vec<Source> {
-    let past = if rows.iter().any(is_waiting) { fetch_past(client) } else { Vec::new() };
+    let past = if rows.iter().any(AllocationRow::is_waiting) { fetch_past(client) } else { Vec::new() };
     let failed = |row: &AllocationRow| {
-        if !is_waiting(row) {
+        if !row.is_waiting() {
             return is_failing(row).then(|| Source::from_current(row));
         }
         let last = past.iter().find(|old| old.replica == row.replica && old.revision == row.revision)?;

@@ -9,6 +9,7 @@ use dunlin_api::{
     ListServices, ListStacks, ListUsage, NoBody, NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
 };
 use dunlin_core::text::cpus;
+use dunlin_gossip::model::{Phase, ServiceKind};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -109,11 +110,13 @@ fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
     let head = ["SERVICE", "KIND", "READY", "UPDATED", "REVISION", "PORTS", "RUNS", "DETAIL"];
     let mut table = Table::new(&head).optional_columns(&["PORTS", "RUNS", "UPDATED", "REVISION"]);
     for row in &rows {
-        let (kind, done, updated) = match row.kind.as_str() {
-            "cron" => (format!("cron, {}", row.state), row.ready, cell("")),
-            "job" | "global-job" => (format!("{}, {}", row.kind, row.state), row.succeeded, cell("")),
-            kind if row.stopped_replicas.is_some() => (format!("{kind}, stopped"), row.ready, cell("")),
-            kind => (cell(kind), row.ready, row.updated.to_string()),
+        let (kind, done, updated) = match row.kind() {
+            Some(ServiceKind::Cron) => (format!("cron, {}", row.state), row.ready, cell("")),
+            Some(ServiceKind::Job | ServiceKind::GlobalJob) => {
+                (format!("{}, {}", row.kind, row.state), row.succeeded, cell(""))
+            }
+            _ if row.stopped_replicas.is_some() => (format!("{}, stopped", row.kind), row.ready, cell("")),
+            _ => (cell(&row.kind), row.ready, row.updated.to_string()),
         };
         table.row(vec![
             cell(&row.service),
@@ -184,7 +187,7 @@ fn fetch_memory(client: &Client, rows: &[AllocationRow]) -> BTreeMap<String, u64
 
 /// The latest samples of the running allocations, by id. It lacks those whose node does not answer.
 pub(super) fn fetch_usage(client: &Client, rows: &[AllocationRow]) -> BTreeMap<String, UsageRow> {
-    let running = rows.iter().filter(|row| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy"));
+    let running = rows.iter().filter(|row| row.is_running());
     let running: BTreeMap<&str, &str> = running.map(|row| (row.id.as_str(), row.node_id.as_str())).collect();
     let nodes: BTreeSet<&str> = running.values().copied().collect();
     let mut usage = BTreeMap::new();
@@ -248,8 +251,8 @@ fn reserves(row: &AllocationRow) -> String {
 fn hide_replaced(document: &mut Value) {
     let all = read_lenient::<Vec<AllocationRow>>(document).into_iter();
     let replaced: BTreeSet<String> =
-        all.filter(|row| row.ready || row.phase == "exited").map(|row| row.replica).collect();
-    retain_rows(document, |row: &AllocationRow| row.phase != "lost" || !replaced.contains(&row.replica));
+        all.filter(|row| row.ready || row.phase() == Some(Phase::Exited)).map(|row| row.replica).collect();
+    retain_rows(document, |row: &AllocationRow| !row.is_lost() || !replaced.contains(&row.replica));
 }
 
 /// Keeps only the last of the finished runs of each cron service.

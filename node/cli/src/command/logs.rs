@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use cache::AllocationCache;
 use dunlin_api::{AllocationRow, ListAllocations, ListServices, ReadTimedLogs, Topic};
+use dunlin_gossip::model::Phase;
 use dunlin_host::clock::wall_nanos;
 use format::{Formatter, Item};
 use lines::LogTime;
@@ -24,7 +25,7 @@ use merge::{Merger, Progress};
 use reader::{LogReader, LogStream};
 
 use super::listing::matches;
-use super::output::{has_ended, newest};
+use super::output::newest;
 use super::watch::{TICK, Watch};
 use super::{CommandResult, port_hint};
 use crate::args::Logs;
@@ -58,7 +59,7 @@ pub(super) fn run(client: &Client, args: &Logs) -> CommandResult {
     }
     let source = |replica: String| {
         let row = if follow { newest(&rows, &replica) } else { None };
-        Source { id: row.map(allocation_id), had_ended: row.is_some_and(has_ended), replica }
+        Source { id: row.map(allocation_id), had_ended: row.is_some_and(AllocationRow::has_ended), replica }
     };
     let sources: Vec<Source> = replicas.into_iter().map(source).collect();
     let waiting = sources.iter().filter(|source| source.is_unclaimed()).count();
@@ -301,17 +302,18 @@ impl ReplicaLog {
             let rows = cache.fetch_since(since)?;
             let Some(row) = newest(&rows, &self.source.replica) else { return Ok(false) };
             let id = Some(allocation_id(row));
-            match row.phase.as_str() {
-                "waiting" | "stopping" | "lost" if self.reader.is_past_range() => return Ok(false),
-                "waiting" | "stopping" | "lost" => {}
-                _ if has_ended(row) && is_whole && id == self.source.id => return Ok(false),
-                _ => {
-                    if id != self.source.id {
-                        self.switch_to(row);
-                    }
-                    self.source.had_ended = has_ended(row);
-                    return Ok(true);
+            if row.is_waiting() || row.is_lost() || row.phase() == Some(Phase::Stopping) {
+                if self.reader.is_past_range() {
+                    return Ok(false);
                 }
+            } else if row.has_ended() && is_whole && id == self.source.id {
+                return Ok(false);
+            } else {
+                if id != self.source.id {
+                    self.switch_to(row);
+                }
+                self.source.had_ended = row.has_ended();
+                return Ok(true);
             }
         }
     }

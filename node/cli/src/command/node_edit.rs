@@ -8,7 +8,8 @@ use dunlin_api::{
     AllocationRow, ListAllocations, ListNodes, ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, OrderedNode,
     Topic, VolumeRow,
 };
-use dunlin_gossip::model::Taint;
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::{Phase, Taint};
 use dunlin_gossip::time::millis;
 
 use super::output::get_with_retry;
@@ -205,7 +206,7 @@ pub(super) fn wait_for_moved_services(
         let rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
         // A replica without any such row has finished, or is no longer wanted.
         let open = |replica: &String| {
-            let is_open = |row: &&AllocationRow| row.replica == *replica && row.phase != "exited";
+            let is_open = |row: &&AllocationRow| row.replica == *replica && row.phase() != Some(Phase::Exited);
             rows.iter().filter(is_open).collect::<Vec<_>>()
         };
         awaited.retain(|replica| !open(replica).is_empty() && open(replica).iter().all(|row| !row.ready));
@@ -223,12 +224,12 @@ pub(super) fn wait_for_moved_services(
 
 /// True if the node is down. Its replicas restart elsewhere, but nothing confirms that they have stopped on it.
 fn is_down(nodes: &[NodeRow], id: &str) -> bool {
-    nodes.iter().any(|row| row.id == id && row.state.as_deref() == Some("down"))
+    nodes.iter().any(|row| row.id == id && row.state() == Some(MemberState::Down))
 }
 
 /// The replicas that still run on a node, each with its phase and detail.
 pub(super) fn remaining_replicas(rows: &[AllocationRow], id: &str) -> BTreeMap<String, String> {
-    let is_live = |row: &&AllocationRow| !matches!(row.phase.as_str(), "exited" | "failed" | "lost" | "waiting");
+    let is_live = |row: &&AllocationRow| !(row.has_ended() || row.is_lost() || row.is_waiting());
     let describe = |row: &AllocationRow| match row.detail.as_str() {
         "" => row.phase.clone(),
         detail => format!("{}, {detail}", row.phase),

@@ -35,12 +35,7 @@ where
 /// Picks the allocation that represents a replica: a finished one, else the newest one that is not lost.
 pub(super) fn newest<'a>(rows: &'a [AllocationRow], replica: &str) -> Option<&'a AllocationRow> {
     let own = rows.iter().filter(|row| row.replica == replica);
-    own.max_by_key(|row| (row.ended_ms.is_some(), row.phase != "lost", row.epoch))
-}
-
-/// True if the allocation has exited or failed, so that it writes no more output.
-pub(super) fn has_ended(row: &AllocationRow) -> bool {
-    matches!(row.phase.as_str(), "exited" | "failed")
+    own.max_by_key(|row| (row.ended_ms.is_some(), !row.is_lost(), row.epoch))
 }
 
 /// The request for a replica's output, or for its last `tail` lines.

@@ -10,7 +10,7 @@ use dunlin_api::{
     Survival, UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::contract::ProblemReason;
-use dunlin_core::query::ask::Change;
+use dunlin_core::query::ask::{Change, DataAction, ReplicaAction};
 use dunlin_core::text::listed;
 
 use super::listing::{fetch, show};
@@ -46,7 +46,7 @@ pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
 
 /// Counts the unchanged and the waiting replicas. A replica that stays for lack of room counts as unchanged.
 fn summarize(planned: &Planned) -> String {
-    let stay = planned.changes.iter().filter(|row| row.action == "stay").count();
+    let stay = planned.changes.iter().filter(|row| row.action() == Some(ReplicaAction::Stay)).count();
     format!("{} unchanged, {} would wait", planned.keep + stay, planned.waiting.saturating_sub(stay))
 }
 
@@ -72,7 +72,7 @@ pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
             let changes = supposed
                 .data
                 .iter()
-                .filter(|change| ![DataChange::UNPROTECT, DataChange::CUT_OFF].contains(&change.action.as_str()));
+                .filter(|change| !matches!(change.action(), Some(DataAction::Unprotect | DataAction::CutOff)));
             let volumes: Vec<String> = changes.flat_map(|change| change.volumes.clone()).collect();
             print_whatif(supposed)?;
             if volumes.is_empty() { Ok(()) } else { warn_of_processors(client, |volume| volumes.contains(volume)) }
@@ -84,7 +84,7 @@ pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
 /// Warns of the volumes whose standby has another processor than their home.
 fn warn_of_processors(client: &Client, is_affected: impl Fn(&String) -> bool) -> Result<(), Failure> {
     for problem in client.get(ListProblems)? {
-        if problem.reason == ProblemReason::StandbyOtherProcessor.code() && is_affected(&problem.subject) {
+        if problem.has_reason(ProblemReason::StandbyOtherProcessor) && is_affected(&problem.subject) {
             eprintln!("warning: {}: {}", problem.subject, problem.text);
         }
     }
@@ -114,7 +114,7 @@ fn print_missing_tails(client: &Client) -> Result<(), Failure> {
     for home in volumes.map(|row| row.node_id).collect::<BTreeSet<_>>() {
         let body = WhatIfBody { changes: vec![Change::Lose(format!("node={home}"))] };
         for change in client.send(WhatIf, &body, TIMEOUT)?.data {
-            if change.action == DataChange::TAKE_OVER && !change.why.is_empty() {
+            if change.action() == Some(DataAction::TakeOver) && !change.why.is_empty() {
                 render::print_line(&cell(&describe_data(&change)))?;
             }
         }
@@ -158,8 +158,8 @@ fn print_whatif(answer: Supposed) -> Result<(), Failure> {
 pub(super) fn describe_data(change: &DataChange) -> String {
     let DataChange { volumes, action, home, other, why, without, is_behind, copy, .. } = change;
     let names = listed(volumes.clone());
-    match action.as_str() {
-        DataChange::PROMOTE | DataChange::TAKE_OVER => {
+    match change.action() {
+        Some(DataAction::Promote | DataAction::TakeOver) => {
             let figures = copy.as_ref().map_or_else(
                 || format!("{other} should have a copy, but does not report it"),
                 |copy| {
@@ -167,7 +167,7 @@ pub(super) fn describe_data(change: &DataChange) -> String {
                     format!("{other} has a copy of {} that lacks up to {seconds} s of writes", bytes(copy.bytes))
                 },
             );
-            if action == DataChange::TAKE_OVER {
+            if change.action() == Some(DataAction::TakeOver) {
                 let caches =
                     if without.is_empty() { String::new() } else { format!(" without {}", listed(without.clone())) };
                 let loss = if why.is_empty() { String::new() } else { format!("; it would lose those, because {why}") };
@@ -179,13 +179,15 @@ pub(super) fn describe_data(change: &DataChange) -> String {
             options.extend(is_behind.then(|| " --force".to_owned()));
             format!("{names}: {figures}{obstacle}; `dunlin volume promote {first}{}` uses it", options.concat())
         }
-        DataChange::LOSE if why.is_empty() => format!("{names} would be lost with {home}: there is no other copy"),
-        DataChange::LOSE => format!("{names} would be lost with {home}: {why}"),
-        DataChange::STOP => format!("the services of {names} would stop: {home} would reach too few nodes"),
-        DataChange::UNPROTECT => format!("{names} on {home} would lose the standby {other}"),
-        DataChange::CUT_OFF => format!("{names} would stay on {home}, where only its own site reaches it"),
-        DataChange::MOVE => format!("{names} would move from {home} to {other}; the services stop meanwhile"),
-        _ => format!("{names}: {action}"),
+        Some(DataAction::Lose) if why.is_empty() => {
+            format!("{names} would be lost with {home}: there is no other copy")
+        }
+        Some(DataAction::Lose) => format!("{names} would be lost with {home}: {why}"),
+        Some(DataAction::Stop) => format!("the services of {names} would stop: {home} would reach too few nodes"),
+        Some(DataAction::Unprotect) => format!("{names} on {home} would lose the standby {other}"),
+        Some(DataAction::CutOff) => format!("{names} would stay on {home}, where only its own site reaches it"),
+        Some(DataAction::Move) => format!("{names} would move from {home} to {other}; the services stop meanwhile"),
+        None => format!("{names}: {action}"),
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) fn run(client: &Client, args: &Problems) -> CommandResult {
 
 /// A lost host's row stands for its effects, except for data that an operator may have to promote.
 fn is_shown_by_default(row: &ProblemRow) -> bool {
-    row.caused_by.is_none() || row.reason == ProblemReason::HomeDown.code()
+    row.caused_by.is_none() || row.has_reason(ProblemReason::HomeDown)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dunlin_api::{
     AddPublicZone, ListPublicZones, PublicZoneBody, PublicZoneRow, RemovePublicZone, WrittenBody, default_timeout_ms,
 };
+use dunlin_core::query::ZoneRecordKind;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -93,10 +94,10 @@ fn print_records(row: &PublicZoneRow, heading: &str) -> Result<(), Failure> {
     render::print_line(heading)?;
     for record in &row.records {
         let name = format!("{}.", record.name);
-        let dot = if record.kind == "A" || record.kind == "AAAA" { "" } else { "." };
+        let dot = if matches!(record.kind(), Some(ZoneRecordKind::A | ZoneRecordKind::Aaaa)) { "" } else { "." };
         render::print_line(&format!("  {name:width$}  {:5}  {}{dot}", record.kind, record.value))?;
     }
-    if row.records.iter().any(|record| record.kind == "ALIAS") {
+    if row.records.iter().any(|record| record.kind() == Some(ZoneRecordKind::Alias)) {
         eprintln!("note: if your provider has no ALIAS records, add that bare domain with --hook");
     }
     Ok(())

@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{
-    ListServices, ListUpdates, OrderRollout, PreviewRollback, RollbackBody, RollbackPreview, RolloutBody, RolloutWord,
-    StartRollback, UpdateRow, WrittenBody,
+    ListServices, ListUpdates, OrderRollout, PreviewRollback, RollbackBody, RollbackPreview, RollbackStatus,
+    RolloutBody, RolloutWord, StartRollback, UpdatePoints, UpdateRow, WrittenBody,
 };
+use dunlin_core::query::ServiceState;
 use dunlin_gossip::hlc::Hlc;
 
 use super::volume_copy::READ_TIMEOUT;
@@ -31,7 +32,7 @@ pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let is_running = updates.last().is_some_and(|last| last.rollback.as_deref() == Some("running"));
+    let is_running = updates.last().is_some_and(|last| last.rollback() == Some(RollbackStatus::Running));
     let mut written = WrittenBody::default();
     if is_running && args.with_data && args.to.is_none() {
         eprintln!("{stack} is being rolled back already");
@@ -48,8 +49,11 @@ pub(super) fn run(client: &Client, args: &Rollback) -> CommandResult {
         written.revisions.clear();
     }
     if args.wait {
-        let services =
-            client.get(ListServices)?.into_iter().filter(|row| row.state != "stopped").map(|row| row.service);
+        let services = client
+            .get(ListServices)?
+            .into_iter()
+            .filter(|row| row.state() != Some(ServiceState::Stopped))
+            .map(|row| row.service);
         let services: Vec<String> = services.filter(|name| name.starts_with(&format!("{stack}/"))).collect();
         await_services(client, &written, &services, args)?;
     }
@@ -153,7 +157,7 @@ fn await_data(client: &Client, stack: &str, timeout: Duration) -> Result<UpdateR
                 let remedy = "repeat this command; the stack stays stopped, and some of its data may be back";
                 return Err(Failure::new(Kind::Failed, cell(&format!("the rollback has failed: {why}")), remedy));
             }
-            if last.rollback.as_deref() == Some("done") {
+            if last.rollback() == Some(RollbackStatus::Done) {
                 return Ok(last);
             }
             if began.elapsed() >= timeout {
@@ -173,7 +177,7 @@ fn await_services(client: &Client, written: &WrittenBody, services: &[String], a
 }
 
 fn has_points(update: &UpdateRow) -> bool {
-    matches!(update.points.as_str(), "saving" | "kept")
+    matches!(update.points(), Some(UpdatePoints::Saving | UpdatePoints::Kept))
 }
 
 fn print_updates(updates: &[UpdateRow]) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use dunlin_api::{
     HistoryRow, ListRevisionHistory, ListRollouts, OrderRollout, RevisionRow, RolloutBody, RolloutRow, RolloutWord,
     Topic, read_lenient,
 };
+use dunlin_core::query::{RevisionState, RolloutState};
 use serde_json::{Value, json};
 
 use super::listing::{fetch, matches, retain_rows, show};
@@ -55,7 +56,7 @@ fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
     let (value, rows) = loop {
         let value = select(all, args)?;
         let rows = read_lenient::<Vec<RolloutRow>>(&value);
-        let is_over = rows.iter().all(|row| is_over(&row.state));
+        let is_over = rows.iter().all(is_over);
         let monitor = longest_monitor(&rows);
         over_at = over_at.filter(|_| is_over).or_else(|| is_over.then(Instant::now));
         if !args.wait || over_at.is_some_and(|at| at.elapsed() >= monitor) {
@@ -99,8 +100,11 @@ fn select(mut value: Value, args: &RolloutStatus) -> Result<Value, Failure> {
 }
 
 /// True if the rollout makes no more progress by itself.
-fn is_over(state: &str) -> bool {
-    matches!(state, "done" | "failed" | "paused" | "rolled-back")
+fn is_over(row: &RolloutRow) -> bool {
+    matches!(
+        row.state(),
+        Some(RolloutState::Done | RolloutState::Failed | RolloutState::Paused | RolloutState::RolledBack)
+    )
 }
 
 /// The longest `monitor` period of the finished rollouts that can still fail. Older agents omit the period, or the time
@@ -109,14 +113,14 @@ fn longest_monitor(rows: &[RolloutRow]) -> Duration {
     let can_fail = |row: &&RolloutRow| {
         let since = row.ready_since_ms.unwrap_or(u64::MAX);
         let passes = since.saturating_add(row.monitor_ms).saturating_add(MAX_CLOCK_SKEW_MS);
-        row.state == "done" && passes > render::now_ms()
+        row.state() == Some(RolloutState::Done) && passes > render::now_ms()
     };
     Duration::from_millis(rows.iter().filter(can_fail).map(|row| row.monitor_ms).max().unwrap_or(0))
 }
 
 /// True if the rollout ended without reaching the requested revision.
 pub(super) fn has_failed(row: &RolloutRow) -> bool {
-    matches!(row.state.as_str(), "failed" | "rolled-back")
+    matches!(row.state(), Some(RolloutState::Failed | RolloutState::RolledBack))
 }
 
 /// Formats a rollout's progress: `shop/web updating 1/3`.
@@ -187,7 +191,7 @@ fn print_revisions(revisions: Vec<RevisionRow>, history: &[HistoryRow]) -> Resul
         let changed = known.changed.join(", ");
         table.row(vec![
             cell(&row.revision),
-            cell(if row.state == "in-force" { "current" } else { &row.state }),
+            cell(if row.state() == Some(RevisionState::InForce) { "current" } else { &row.state }),
             age(known.deployed.as_ref().map_or(row.at_ms, |deployed| deployed.at_ms)),
             runs(row),
             cell(&deployed),
@@ -269,11 +273,12 @@ mod tests {
 
     #[test]
     fn only_final_and_paused_states_end_the_wait() {
+        let in_state = |state: &str| RolloutRow { state: state.to_owned(), ..RolloutRow::default() };
         for over in ["done", "failed", "paused", "rolled-back"] {
-            assert!(is_over(over), "{over}");
+            assert!(is_over(&in_state(over)), "{over}");
         }
         for going in ["updating", "canary", "rolling-back"] {
-            assert!(!is_over(going), "{going}");
+            assert!(!is_over(&in_state(going)), "{going}");
         }
     }
 }

@@ -7,6 +7,7 @@ use dunlin_api::{
     GetHttpSettings, HttpSettings, ListRequests, ListRoutes, RequestRow, RequestsBody, RouteRow, RouteSettingsBody,
     SetRouteSettings,
 };
+use dunlin_core::query::RouteState;
 
 use super::listing::{fetch, show};
 use super::{CommandResult, write};
@@ -75,7 +76,7 @@ fn print_routes(rows: Vec<RouteRow>) -> Result<(), Failure> {
     if let Some(range) = rows.iter().map(|row| &row.proxy_range).find(|range| !range.is_empty()) {
         eprintln!("requests come from {}; use that range for an application's trusted proxies", cell(range));
     }
-    if rows.iter().any(|row| row.state == "off") {
+    if rows.iter().any(|row| row.state() == Some(RouteState::Off)) {
         eprintln!("to serve the routes that are off: dunlin route labels on");
     }
     Ok(())

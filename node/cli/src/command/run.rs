@@ -10,10 +10,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dunlin_api::{AddBody, AddService, AllocationRow, DropBody, ListAllocations, ListServices, RemoveService, Topic};
 use dunlin_core::contract::{UNNAMED_RUN, WaitReason};
-use dunlin_gossip::model::Service;
+use dunlin_gossip::model::{Phase, Service};
 use serde_json::{Map, Value, json};
 
-use super::output::{follow_from, get_with_retry, has_ended, logs_of, newest};
+use super::output::{follow_from, get_with_retry, logs_of, newest};
 use super::watch::Watch;
 use super::{CommandResult, input, project, write};
 use crate::args::Run;
@@ -250,11 +250,11 @@ impl<'a> JobFollower<'a> {
     /// Starts reading the allocation's output if it is running, or prints why the job is waiting.
     fn update(&mut self, row: &AllocationRow) {
         let id = row.id.clone();
-        let phase = row.phase.as_str();
+        let is_stopping = row.phase() == Some(Phase::Stopping);
         // Do not read a stopping allocation: it has lost the replica to another claim, whose output has the same path.
-        if matches!(phase, "waiting" | "pending" | "starting" | "stopping" | "lost") || id.is_empty() {
-            let why = format!("{} is {phase}: {}", self.replica, row.detail);
-            if phase == "waiting" && !row.detail.is_empty() && self.last_reason != why {
+        if row.is_waiting() || row.is_starting() || is_stopping || row.is_lost() || id.is_empty() {
+            let why = format!("{} is {}: {}", self.replica, row.phase, row.detail);
+            if row.is_waiting() && !row.detail.is_empty() && self.last_reason != why {
                 eprintln!("{why}");
                 self.last_reason = why;
             }
@@ -262,7 +262,7 @@ impl<'a> JobFollower<'a> {
         }
         let (printed, was_interrupted) = match self.reading.as_ref().filter(|reading| reading.id == id) {
             // `finish` prints the remaining output of an allocation that has ended.
-            Some(reading) if !reading.is_over || has_ended(row) => return,
+            Some(reading) if !reading.is_over || row.has_ended() => return,
             Some(reading) => (reading.printed, reading.printed > 0),
             None => (0, false),
         };
@@ -317,7 +317,7 @@ impl<'a> JobFollower<'a> {
         }
         let code = row.exit_code.and_then(|code| u8::try_from(code & 0xff).ok());
         // An older agent may list the end with the phase that the allocation had before.
-        if row.phase == "exited" || row.exit_code == Some(0) {
+        if row.phase() == Some(Phase::Exited) || row.exit_code == Some(0) {
             return Ok(ExitCode::SUCCESS);
         }
         match code {

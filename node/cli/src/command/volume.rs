@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dunlin_api::{
     AllocationRow, ListAllocations, ListCopies, ListVolumes, MoveVolume, RemoveVolume, VolumeRow, WrittenBody,
 };
+use dunlin_core::query::CopyStatus;
 use dunlin_core::text::listed;
 use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::model::{ProtectionLevel, VolumeName};
@@ -92,8 +93,8 @@ fn print_volumes(rows: Vec<VolumeRow>) -> Result<(), Failure> {
 pub(super) fn describe_copy(row: &VolumeRow) -> [String; 6] {
     let span = |ms: u64| render::span(ms.div_ceil(1_000));
     let copy = row.copy.as_ref();
-    let behind = match (copy, row.copy_state.as_str()) {
-        (_, "diverged") | (None, "copying") => row.copy_state.clone(),
+    let behind = match (copy, row.copy_state()) {
+        (_, Some(CopyStatus::Diverged)) | (None, Some(CopyStatus::Copying)) => row.copy_state.clone(),
         (Some(_), _) if row.idle => "current".to_owned(),
         (Some(copy), _) => span(copy.behind_ms),
         (None, _) if row.standby.is_some() => "unknown".to_owned(),
@@ -121,7 +122,7 @@ fn print_notes(rows: &[VolumeRow]) {
     for (note, volumes) in notes {
         eprintln!("{}", cell(&format!("note: {}: {note}", listed(volumes))));
     }
-    if !rows.is_empty() && rows.iter().all(|row| row.protect == ProtectionLevel::Off.as_str()) {
+    if !rows.is_empty() && rows.iter().all(|row| row.protect() == Some(ProtectionLevel::Off)) {
         eprintln!("note: this data has one copy; `dunlin volume protect standby` gives it a second");
     }
 }
@@ -164,7 +165,7 @@ fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
 pub(super) fn await_exits(client: &Client, stack: &str, within: Duration) -> Result<(), Failure> {
     let until = Instant::now() + within;
     let prefix = format!("{stack}/");
-    let is_left = |row: &AllocationRow| row.service.starts_with(&prefix) && row.phase != "lost";
+    let is_left = |row: &AllocationRow| row.service.starts_with(&prefix) && !row.is_lost();
     while Instant::now() < until && client.get(ListAllocations::default())?.iter().any(is_left) {
         sleep(RETRY_INTERVAL);
     }

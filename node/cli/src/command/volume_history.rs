@@ -5,11 +5,12 @@ use std::io::{IsTerminal as _, stderr, stdin};
 use std::process::ExitCode;
 
 use dunlin_api::{
-    DeletePoints, History, ListHistory, ListProblems, ListVolumes, PointRow, RestoreBody, SavePoint, StartRestore,
-    VolumeRow,
+    DeletePoints, History, ListHistory, ListProblems, ListVolumes, PointCause, PointRow, RestoreBody, SavePoint,
+    StartRestore, VolumeRow,
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::text::listed;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::VolumeName;
 use jiff::tz::Offset;
 
@@ -77,7 +78,7 @@ fn save(client: &Client, volume: &str) -> Result<History, Failure> {
 /// Has the standbys save volumes that are about to be deleted. A copy would follow a deletion that fails halfway.
 pub(super) fn save_last_states(client: &Client, rows: &[VolumeRow]) {
     let mut groups = BTreeSet::new();
-    for row in rows.iter().filter(|row| row.standby.is_some() && row.state.as_deref() == Some("alive")) {
+    for row in rows.iter().filter(|row| row.standby.is_some() && row.state() == Some(MemberState::Alive)) {
         if groups.insert(&row.group)
             && let Err(failure) = save(client, &row.volume)
         {
@@ -129,7 +130,7 @@ pub(super) fn history(client: &Client, args: &VolumeHistory) -> CommandResult {
 /// Deletes by id, so a point that appears after the listing stays.
 fn delete_set_aside(client: &Client, args: &VolumeHistory) -> CommandResult {
     let mut problems = client.get(ListProblems)?;
-    problems.retain(|row| row.reason == ProblemReason::WritesSetAside.code());
+    problems.retain(|row| row.has_reason(ProblemReason::WritesSetAside));
     let volumes: BTreeSet<String> = match &args.name {
         Some(name) => [parse_name(name).0].into(),
         None => {
@@ -142,7 +143,7 @@ fn delete_set_aside(client: &Client, args: &VolumeHistory) -> CommandResult {
     for volume in &volumes {
         let history = client.call(ListHistory { id: volume.clone() }, SURVEY_TIMEOUT)?;
         warn_of_silent(&history);
-        for point in history.points.into_iter().filter(|point| point.kind == "set-aside") {
+        for point in history.points.into_iter().filter(|point| point.kind() == Some(PointCause::SetAside)) {
             points.insert(point.id.clone(), (volume, point));
         }
     }
@@ -202,7 +203,7 @@ fn choose_point(client: &Client, name: &VolumeName, args: &VolumeRestore) -> Res
             _ => Err(Failure::new(Kind::Failed, cell(&format!("'{start}' does not name one point of {name}")), list)),
         };
     };
-    let found = points.rfind(|point| point.at_ms <= at && point.kind != "set-aside");
+    let found = points.rfind(|point| point.at_ms <= at && point.kind() != Some(PointCause::SetAside));
     found.ok_or_else(|| {
         Failure::new(Kind::Failed, format!("{name} has no point from {} or before", format_both_times(at)), list)
     })

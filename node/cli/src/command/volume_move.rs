@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dunlin_api::{
     CancelMove, ListMoves, ListVolumes, MoveBody, MoveProgress, MoveRow, StartMove, VolumeRow, WrittenBody,
 };
+use dunlin_core::query::{MoveRowKind, MoveStatus};
 use dunlin_core::text::bytes;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ProtectionLevel, VolumeName};
@@ -52,8 +53,8 @@ pub(super) fn run(client: &Client, args: &VolumeMove) -> CommandResult {
         render::print_line(&cell(&format!("moved {} to {}", volumes.join(", "), after.node)))?;
     }
     let rows = client.get(ListVolumes)?;
-    let off = ProtectionLevel::Off.as_str();
-    let is_left = |volume: &String| rows.iter().any(|row| row.volume == *volume && row.protect == off);
+    let off = Some(ProtectionLevel::Off);
+    let is_left = |volume: &String| rows.iter().any(|row| row.volume == *volume && row.protect() == off);
     let left: Vec<String> = volumes.into_iter().filter(|volume| before.group.is_none() || is_left(volume)).collect();
     if !left.is_empty() {
         eprintln!("{}", describe_old_copy(&left, &before.node));
@@ -125,7 +126,7 @@ pub(super) fn move_away(
 ) -> Result<(), Failure> {
     // The moves come first, so that data which has just arrived elsewhere does not move on. An older agent has none.
     let mut under_way = client.get(ListMoves).unwrap_or_default();
-    under_way.retain(|row| row.progress.state != MoveProgress::FAILED);
+    under_way.retain(|row| row.progress.state() != Some(MoveStatus::Failed));
 
     let mut named = BTreeSet::new();
     for row in client.get(ListVolumes)?.into_iter().filter(is_wanted) {
@@ -194,7 +195,7 @@ pub(super) fn find_home(client: &Client, volume: &str) -> Result<Option<VolumeRo
 fn find_move(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
     let rows = client.get(ListMoves)?.into_iter().filter(|row| row.volumes.iter().any(|name| name == volume));
     // A promotion comes before the move that it will void.
-    Ok(rows.min_by_key(|row| row.kind == "move"))
+    Ok(rows.min_by_key(|row| row.kind() == Some(MoveRowKind::Move)))
 }
 
 /// Shows the progress of a volume's move until it has ended, and returns its last row.
@@ -204,12 +205,12 @@ pub(super) fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, F
     progress::with_progress(text, || {
         let mut last: Option<MoveRow> = None;
         while let Some(row) = find_move(client, volume)? {
-            if row.progress.state == MoveProgress::FAILED {
-                let noun = if row.kind == "promote" { "promotion" } else { &row.kind };
+            if row.progress.state() == Some(MoveStatus::Failed) {
+                let noun = if row.kind() == Some(MoveRowKind::Promote) { "promotion" } else { &row.kind };
                 let problem = cell(&format!("the {noun} of {volume} has failed: {}", row.progress.detail));
-                let remedy = if row.handed_over && row.kind != "move" {
+                let remedy = if row.handed_over && row.kind() != Some(MoveRowKind::Move) {
                     format!("{} keeps trying", row.to)
-                } else if row.kind == "restore" {
+                } else if row.kind() == Some(MoveRowKind::Restore) {
                     format!("the data is unchanged; run `dunlin volume move {volume} --cancel` before another try")
                 } else if row.handed_over {
                     format!(
@@ -238,12 +239,12 @@ pub(super) fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, F
 
 fn describe(progress: &MoveProgress) -> String {
     let MoveProgress { state, detail, copied_bytes, total_bytes } = progress;
-    match (detail.is_empty(), state.as_str()) {
+    match (detail.is_empty(), progress.state()) {
         (false, _) => format!("{state}: {detail}"),
-        (true, "copying") if copied_bytes < total_bytes => {
+        (true, Some(MoveStatus::Copying)) if copied_bytes < total_bytes => {
             format!("copying, {} of {}", bytes(*copied_bytes), bytes(*total_bytes))
         }
-        (true, "copying") if *total_bytes > 0 => "copying what has changed".to_owned(),
+        (true, Some(MoveStatus::Copying)) if *total_bytes > 0 => "copying what has changed".to_owned(),
         (true, _) => state.clone(),
     }
 }

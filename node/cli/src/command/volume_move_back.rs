@@ -6,6 +6,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{ListNodes, ListServices, ListVolumes, ServiceRow, VolumeRow};
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::ServiceKind;
 
 use super::CommandResult;
 use super::volume_move::{POLL_INTERVAL, find_home, follow, start};
@@ -19,7 +21,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn run(client: &Client, node: &str, replace: bool) -> CommandResult {
     let mut nodes = client.get(ListNodes)?.into_iter();
-    let Some(node) = nodes.find(|row| (row.name == node || row.id == node) && row.state.as_deref() == Some("alive"))
+    let Some(node) = nodes.find(|row| (row.name == node || row.id == node) && row.state() == Some(MemberState::Alive))
     else {
         return Err(Failure::new(Kind::Failed, cell(&format!("no node {node} is alive")), "see `dunlin nodes`"));
     };
@@ -81,7 +83,7 @@ fn wait_until_ready(client: &Client, stack: &str) -> Result<(), Failure> {
 /// True for a service of this stack that lacks ready replicas. Jobs never become ready.
 fn is_awaited(row: &ServiceRow, stack: &str) -> bool {
     row.service.split('/').next() == Some(stack)
-        && matches!(row.kind.as_str(), "service" | "global")
+        && matches!(row.kind(), Some(ServiceKind::Service | ServiceKind::Global))
         && row.ready < row.replicas_wanted
 }
 

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 pub(super) use deadline::Deadline;
 use dunlin_api::{AllocationRow, ExtendedAllocationRow, RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
 use dunlin_compose::Project;
+use dunlin_core::query::ServiceState;
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{FailureAction, ServiceName};
+use dunlin_gossip::model::{FailureAction, Phase, ServiceKind, ServiceName};
 use remarks::Remarks;
 pub(super) use remarks::{describe_pulls, warn_of_unfinished_first_starts};
 use uptime::Uptimes;
@@ -235,9 +236,9 @@ impl StackWait {
                 continue;
             };
             open.extend(pending_condition(row, rollout)?);
-            if !matches!(row.kind.as_str(), "cron" | "job" | "global-job") {
+            if !row.is_cron() && !row.is_job() {
                 lasting.insert(service, rollout);
-            } else if row.kind != "cron" && row.state != "complete" {
+            } else if row.is_job() && row.state() != Some(ServiceState::Complete) {
                 open_jobs.push(service.clone());
             }
             // The period applies even if the deploy changes nothing, since the rows do not say since when a service is
@@ -276,7 +277,7 @@ impl StackWait {
         let failed_check = row.image_check.as_ref().filter(|check| check.healthy == Some(false));
         // A rollout that is rolling back ignores failures too, and reports itself once it is done.
         let has_no_policy = is_unwatched && self.services.get(&shown.service).is_none_or(Duration::is_zero);
-        let state = if is_unwatched && shown.phase == "failed" {
+        let state = if is_unwatched && shown.phase() == Some(Phase::Failed) {
             "has failed and will not restart".to_owned()
         } else if has_no_policy && failed_check.is_some_and(|check| check.awaited) {
             "is unhealthy, unlike its previous version".to_owned()
@@ -301,7 +302,7 @@ impl StackWait {
 
 /// The end of a wait for the slot of a job, if that has failed and is run again.
 fn describe_retried_job(row: &AllocationRow) -> Option<Failure> {
-    let exit = row.last_exit.as_ref().filter(|_| row.restarts > 0 && row.phase != "exited")?;
+    let exit = row.last_exit.as_ref().filter(|_| row.restarts > 0 && row.phase() != Some(Phase::Exited))?;
     let times = if row.restarts == 1 { "once".to_owned() } else { format!("{} times", row.restarts) };
     let what = format!("{} has failed {times} and is still being retried: {}", row.service, exit.detail);
     let remedy = format!("dunlin logs {} has its output; with `restart: \"no\"` it runs only once", row.service);
@@ -310,9 +311,8 @@ fn describe_retried_job(row: &AllocationRow) -> Option<Failure> {
 
 /// True if a replica is unhealthy, has failed, or is down again after several restarts.
 pub(super) fn is_failing(row: &AllocationRow) -> bool {
-    let is_down = matches!(row.phase.as_str(), "pending" | "starting")
-        && row.last_exit.as_ref().is_some_and(|exit| exit.code.is_some());
-    matches!(row.phase.as_str(), "unhealthy" | "failed") || (is_down && row.restarts >= MAX_RESTARTS)
+    let is_down = row.is_starting() && row.last_exit.as_ref().is_some_and(|exit| exit.code.is_some());
+    matches!(row.phase(), Some(Phase::Unhealthy | Phase::Failed)) || (is_down && row.restarts >= MAX_RESTARTS)
 }
 
 fn rollouts_by_service(watch: &mut Watch) -> Result<BTreeMap<String, RolloutRow>, Failure> {
@@ -345,10 +345,10 @@ fn check_revision(service: &str, revision: &str, hlc: u64, rollout: Option<&Roll
 /// # Errors
 /// The service has failed or was rolled back.
 fn pending_condition(row: &ServiceRow, rollout: &RolloutRow) -> Result<Option<Pending>, Failure> {
-    match row.kind.as_str() {
+    match row.kind() {
         // A cron service starts its runs on schedule, so there is nothing to wait for.
-        "cron" => Ok(None),
-        "job" | "global-job" => pending_job(row),
+        Some(ServiceKind::Cron) => Ok(None),
+        Some(ServiceKind::Job | ServiceKind::GlobalJob) => pending_job(row),
         _ => pending_rollout(rollout),
     }
 }
@@ -356,16 +356,17 @@ fn pending_condition(row: &ServiceRow, rollout: &RolloutRow) -> Result<Option<Pe
 /// Returns the progress of a job that is not complete.
 fn pending_job(row: &ServiceRow) -> Result<Option<Pending>, Failure> {
     let service = &row.service;
-    let state = &row.state;
+    let state = row.state();
     let wanted = row.replicas_wanted;
     let done = row.succeeded;
     let failed = row.failed;
-    if state == "failed" {
+    if state == Some(ServiceState::Failed) {
         let what = format!("{service} has failed: {failed} of {wanted} slots failed, {done} finished");
         let remedy = format!("dunlin ps and dunlin logs {service} show why; deploy again to retry");
         return Err(Failure::new(Kind::Failed, what, remedy));
     }
-    Ok((state != "complete").then(|| Pending { text: format!("{service} {done}/{wanted} finished"), see: "ps" }))
+    Ok((state != Some(ServiceState::Complete))
+        .then(|| Pending { text: format!("{service} {done}/{wanted} finished"), see: "ps" }))
 }
 
 /// Returns the progress of an unfinished rollout. Ready replicas of the old revision do not count.

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Endpoint as _, GetStatus, ListNodes, NodeRow};
+use dunlin_gossip::contract::MemberState;
 
 use super::guard::{kill_all, processes_in};
 use crate::client::Client;
@@ -137,7 +138,7 @@ impl Cluster {
     pub(super) fn sees_all_alive(&self, n: usize) -> Result<(), String> {
         let rows: Vec<NodeRow> = self.nodes[n].client.get(ListNodes).map_err(|_| self.log_tail(n))?;
         // A known name means that the node's header, and so its capacity, has arrived. Only then can it get replicas.
-        let alive = rows.iter().filter(|r| r.state.as_deref() == Some("alive") && !r.name.is_empty()).count();
+        let alive = rows.iter().filter(|r| r.state() == Some(MemberState::Alive) && !r.name.is_empty()).count();
         if alive == self.nodes.len() {
             return Ok(());
         }

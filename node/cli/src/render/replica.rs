@@ -2,26 +2,35 @@
 
 use dunlin_api::{AllocationRow, ExtendedAllocationRow};
 use dunlin_core::text::{RESTART_SHOWN, RESTARTING, RUN_ONCE_HINT, restarts};
+use dunlin_gossip::model::Phase;
 use dunlin_gossip::time::Wall;
 
 /// A row whose phase is the result of its image's health check, as Docker shows it. In JSON, the phase stays `running`.
 pub(crate) fn with_image_health(row: ExtendedAllocationRow) -> AllocationRow {
-    let phase = match row.image_check.and_then(|check| check.healthy).filter(|_| row.base.phase == "running") {
-        Some(true) => "healthy".to_owned(),
-        Some(false) => "unhealthy".to_owned(),
+    if row.base.phase() != Some(Phase::Running) {
+        return row.base;
+    }
+    let phase = match row.image_check.and_then(|check| check.healthy) {
+        Some(true) => Phase::Healthy,
+        Some(false) => Phase::Unhealthy,
         None => return row.base,
     };
-    AllocationRow { phase, ..row.base }
+    AllocationRow { phase: phase.to_string(), ..row.base }
+}
+
+/// True if a replica is between two runs.
+pub(crate) fn is_restarting(row: &AllocationRow) -> bool {
+    row.restarts > 0 && row.is_starting()
 }
 
 /// A replica's phase, or `restarting` between two runs.
 pub(crate) fn state(row: &AllocationRow) -> &str {
-    if row.restarts > 0 && matches!(row.phase.as_str(), "pending" | "starting") { RESTARTING } else { &row.phase }
+    if is_restarting(row) { RESTARTING } else { &row.phase }
 }
 
 /// A replica's detail. For a day after a restart, it has the time and the cause unless there is more urgent news.
 pub(crate) fn detail(row: &AllocationRow, now_ms: u64) -> String {
-    let is_live = !matches!(row.phase.as_str(), "exited" | "failed" | "lost");
+    let is_live = !row.has_ended() && !row.is_lost();
     let exit = row.last_exit.as_ref().filter(|exit| is_live && Wall(now_ms) < Wall(exit.at_ms).plus(RESTART_SHOWN));
     let Some(exit) = exit.filter(|exit| row.detail.is_empty() || row.detail == exit.detail) else {
         return row.detail.clone();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{AllocationRow, ListExtendedAllocations, ServiceRow};
+use dunlin_gossip::model::Phase;
 use serde_json::{Value, json};
 
 use super::stack::{Stack, origin, short_name};
@@ -43,11 +44,11 @@ pub(super) fn of_services(client: &Client, services: &[ServiceRow]) -> Result<Ve
 }
 
 fn combine(services: &[ServiceRow], rows: &[AllocationRow]) -> Vec<Container> {
-    let present: BTreeSet<&str> = rows.iter().filter(|row| row.phase != "lost").map(|row| &*row.replica).collect();
+    let present: BTreeSet<&str> = rows.iter().filter(|row| !row.is_lost()).map(|row| &*row.replica).collect();
     let mut all = Vec::new();
     for service in services {
         let own = rows.iter().filter(|row| row.service == service.service);
-        for row in own.filter(|row| row.phase != "lost" || !present.contains(&*row.replica)) {
+        for row in own.filter(|row| !row.is_lost() || !present.contains(&*row.replica)) {
             all.push(Container {
                 service: service.clone(),
                 replica: row.replica.clone(),
@@ -90,9 +91,11 @@ pub(super) fn warn_of_absent(all: &[Container]) {
 
 /// The exit code of an allocation that has ended.
 pub(super) fn exit_code(row: &AllocationRow) -> Option<i32> {
-    match row.phase.as_str() {
-        "exited" => Some(0),
-        "failed" => Some(row.exit_code.or_else(|| row.last_exit.as_ref()?.code).filter(|code| *code != 0).unwrap_or(1)),
+    match row.phase() {
+        Some(Phase::Exited) => Some(0),
+        Some(Phase::Failed) => {
+            Some(row.exit_code.or_else(|| row.last_exit.as_ref()?.code).filter(|code| *code != 0).unwrap_or(1))
+        }
         _ => None,
     }
 }
@@ -136,12 +139,12 @@ impl Container {
     /// Its state in Docker's words.
     pub(super) fn state(&self) -> &'static str {
         let Some(row) = &self.allocation else { return "exited" };
-        match render::replica::state(row) {
-            "running" | "healthy" | "unhealthy" => "running",
-            "restarting" => "restarting",
-            "exited" | "failed" => "exited",
-            "stopping" => "removing",
-            "lost" => "dead",
+        match row.phase() {
+            Some(Phase::Running | Phase::Healthy | Phase::Unhealthy) => "running",
+            Some(Phase::Exited | Phase::Failed) => "exited",
+            Some(Phase::Stopping) => "removing",
+            _ if render::replica::is_restarting(row) => "restarting",
+            _ if row.is_lost() => "dead",
             _ => "created",
         }
     }
@@ -156,9 +159,9 @@ impl Container {
     }
 
     fn health(&self) -> &str {
-        match self.allocation.as_ref().map(|row| row.phase.as_str()) {
-            Some(phase @ ("healthy" | "unhealthy")) if self.service.health_checked => phase,
-            Some("running") if self.service.health_checked => "starting",
+        match self.allocation.as_ref().and_then(AllocationRow::phase) {
+            Some(phase @ (Phase::Healthy | Phase::Unhealthy)) if self.service.health_checked => phase.as_str(),
+            Some(Phase::Running) if self.service.health_checked => "starting",
             _ => "",
         }
     }

@@ -55,7 +55,7 @@ pub(super) fn run(stack: &Stack<'_>, args: &Down) -> Result<(), Failure> {
             eprintln!("note: volume {} stays; `dunlin volume rm` deletes it", kept.volume);
         }
     }
-    for row in services.iter().filter(|row| args.volumes && row.kind.starts_with("global")) {
+    for row in services.iter().filter(|row| args.volumes && row.is_global()) {
         eprintln!(
             "note: {} is global, so its named volumes stay; `docker volume rm` on each host deletes them",
             row.service

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use dunlin_api::{AllocationRow, Topic};
+use dunlin_gossip::model::Phase;
 use nix::sys::signal::Signal;
 
 use super::containers::exit_code;
@@ -116,7 +117,7 @@ fn find_abort(stack: &Stack<'_>, rows: &[AllocationRow], args: &Attached, since_
     };
     let counts = |code: &i32| *code != 0 || !args.abort_on_container_failure;
     // A job that others wait for is meant to exit.
-    let is_step = |row: &AllocationRow| row.ended_ms.is_some() && row.phase == "exited";
+    let is_step = |row: &AllocationRow| row.ended_ms.is_some() && row.phase() == Some(Phase::Exited);
     let chosen = args.exit_code_from.as_ref().map(|name| stack.key(name));
     let is_chosen = |row: &&AllocationRow| chosen.as_ref() == Some(&row.service);
     let mut candidates = rows.iter().filter(is_chosen).chain(rows.iter().filter(|row| !is_step(row)));

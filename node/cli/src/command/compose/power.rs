@@ -13,7 +13,6 @@ use super::stack::{Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, is_over, ori
 use super::startup::{self, Goal};
 use super::{containers, operation};
 use crate::args::compose::{Readiness, Restart};
-use crate::command::output::has_ended;
 use crate::command::restart::edits;
 use crate::command::wait::warn_of_unfinished_first_starts;
 use crate::command::watch::{TICK, Watch};
@@ -95,7 +94,7 @@ pub(super) fn list_ended(stack: &Stack<'_>, services: &[ServiceRow]) -> Result<V
     let all = containers::of_services(stack.client, services)?;
     let has_ended = |row: &&ServiceRow| {
         let mut own = all.iter().filter(|container| container.service.service == row.service).peekable();
-        own.peek().is_some() && own.all(|container| container.allocation.as_ref().is_some_and(has_ended))
+        own.peek().is_some() && own.all(|container| container.allocation.as_ref().is_some_and(AllocationRow::has_ended))
     };
     Ok(keys_of(services.iter().filter(|row| !is_job(row)).filter(has_ended)))
 }
@@ -148,8 +147,8 @@ fn stop_together(stack: &Stack<'_>, services: &[ServiceRow], timeout: Option<u32
     let mut watch = Watch::new(stack.client, &[Topic::Allocations], Some(written.hlc));
     loop {
         let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
-        rows.retain(|row| body.services.contains(&row.service) && !has_ended(row));
-        let Some(left) = rows.iter().find(|row| row.phase != "lost") else {
+        rows.retain(|row| body.services.contains(&row.service) && !row.has_ended());
+        let Some(left) = rows.iter().find(|row| !row.is_lost()) else {
             for node in rows.iter().map(|row| &row.node).collect::<BTreeSet<_>>() {
                 eprintln!("warning: {node} is down; if it still runs a container, it stops that when it is back");
             }
@@ -175,7 +174,7 @@ fn is_needed_by(row: &ServiceRow, others: &[ServiceRow]) -> bool {
 }
 
 pub(super) fn is_job(row: &ServiceRow) -> bool {
-    matches!(row.kind.as_str(), "job" | "global-job" | "cron")
+    row.is_job() || row.is_cron()
 }
 
 pub(super) fn keys_of<'a>(services: impl IntoIterator<Item = &'a ServiceRow>) -> Vec<String> {

@@ -11,7 +11,7 @@ use dunlin_api::session::{ExecBody, Operation, Size};
 use dunlin_api::{
     Ack, AllocationRow, DropBody, ExecCommand, PullPolicy, RemoveService, RunService, RunServiceBody, ServiceRow, Topic,
 };
-use dunlin_core::contract::ATTACHED_LABEL;
+use dunlin_core::contract::{ATTACHED_LABEL, WaitCode};
 use dunlin_gossip::model::{HostIps, ServiceName, ServiceSpec};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -227,7 +227,7 @@ fn connect(stack: &Stack<'_>, watch: &mut Watch, job: &str, terminal: Option<Siz
             let remedy = "`dunlin nodes` shows whether that node needs an upgrade";
             return session.map(|(_, session)| session).ok_or_else(|| Failure::new(Kind::Failed, what, remedy));
         }
-        if session.is_none() && matches!(row.phase.as_str(), "pending" | "starting") {
+        if session.is_none() && row.is_starting() {
             let operation = Some(Operation::Attach);
             let body = ExecBody { allocation: row.id.clone(), terminal, operation, ..ExecBody::default() };
             match stack.client.open_session(ExecCommand, &body) {
@@ -245,7 +245,7 @@ fn connect(stack: &Stack<'_>, watch: &mut Watch, job: &str, terminal: Option<Siz
             Some(_) => {}
             None => unblocked_at = Instant::now(),
         }
-        if row.reason.as_deref().is_some_and(|reason| reason != "claimable") && row.detail != reported {
+        if row.reason.is_some() && row.reason() != Some(WaitCode::Claimable) && row.detail != reported {
             stack.report(&format!("waiting: {}", row.detail));
             reported.clone_from(&row.detail);
         }
@@ -264,7 +264,7 @@ fn wait_for_exit(watch: &mut Watch, job: &str) -> Result<u8, Failure> {
         let row = find_row(&rows, job)?;
         match exit_code(row).filter(|_| row.ended_ms.is_some()) {
             Some(code) if code == 0 || row.exit_code.is_some() => return Ok(u8::try_from(code).unwrap_or(1)),
-            None if !matches!(row.phase.as_str(), "lost" | "waiting") => watch.wait(TICK)?,
+            None if !row.is_lost() && !row.is_waiting() => watch.wait(TICK)?,
             Some(_) | None => return Err(Failure::failed(format!("{job} has no exit code: {}", row.detail))),
         };
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::{DeployBody, ListServices, ServiceRow, WrittenBody};
 use dunlin_compose::{Outline, Project};
+use dunlin_core::query::ServiceState;
 use dunlin_gossip::model::ServiceName;
 
 use crate::args::compose::{Progress, ProjectChoice};
@@ -234,7 +235,7 @@ pub(super) fn list_owners(name: &str) -> impl Iterator<Item = &str> {
 
 /// True for a job that has finished.
 pub(super) fn is_over(row: &ServiceRow) -> bool {
-    matches!(row.state.as_str(), "complete" | "failed")
+    matches!(row.state(), Some(ServiceState::Complete | ServiceState::Failed))
 }
 
 /// Prints the remarks of a write, and fails if it is on too few nodes.

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{AllocationRow, ExtendedAllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
+use dunlin_core::contract::WaitCode;
+use dunlin_core::query::RolloutState;
+use dunlin_gossip::model::{Phase, ServiceKind};
 
 use super::foreground;
 use super::stack::Stack;
@@ -12,7 +15,7 @@ use crate::command::wait::{Deadline, StackWait, describe_pulls, is_failing};
 use crate::command::watch::{TICK, Watch};
 use crate::command::{last_lines, rollout};
 use crate::failure::{Failure, Kind};
-use crate::render::replica::with_image_health;
+use crate::render::replica::{is_restarting, with_image_health};
 
 /// How long a wait lasts without progress, unless `--wait-timeout` is given. A guess.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -136,7 +139,7 @@ fn wait_until_started(
 
 /// True if a rollout waits for an operator.
 fn is_held(rollout: &RolloutRow) -> bool {
-    matches!(rollout.state.as_str(), "canary" | "paused") && rollout.updated < rollout.replicas
+    matches!(rollout.state(), Some(RolloutState::Canary | RolloutState::Paused)) && rollout.updated < rollout.replicas
 }
 
 /// Judges a service by the rows of its stack.
@@ -148,9 +151,10 @@ fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow], is_
     let own: Vec<&AllocationRow> = rows.iter().filter(|row| row.service == service.service).collect();
     let current = own.iter().filter(|row| row.revision == *revision && has_started(row));
     let count = current.map(|row| &row.replica).collect::<BTreeSet<_>>().len();
-    let wanted = if service.kind.ends_with("job") { service.replicas_wanted.min(1) } else { service.replicas_wanted };
-    let has_surplus = own.iter().any(|row| row.phase == "stopping") || (service.kind == "service" && count > wanted);
-    if service.kind == "cron" || is_held(rollout) || (count >= wanted && !has_surplus) {
+    let wanted = if service.is_job() { service.replicas_wanted.min(1) } else { service.replicas_wanted };
+    let has_surplus = own.iter().any(|row| row.phase() == Some(Phase::Stopping))
+        || (service.kind() == Some(ServiceKind::Service) && count > wanted);
+    if service.is_cron() || is_held(rollout) || (count >= wanted && !has_surplus) {
         return Startup::Done;
     }
     if let Some(why) = own.iter().find_map(|row| find_obstacle(row, service, rows)) {
@@ -160,26 +164,25 @@ fn judge(service: &ServiceRow, rollout: &RolloutRow, rows: &[AllocationRow], is_
     if let Some(row) = own.iter().find(|row| row.revision == *revision && is_failing(row)) {
         return Startup::Blocked(format!("{}: {}", row.replica, row.detail));
     }
-    let detail = own.iter().filter(|row| row.phase != "starting").map(|row| &row.detail).find(|it| !it.is_empty());
+    let detail =
+        own.iter().filter(|row| row.phase() != Some(Phase::Starting)).map(|row| &row.detail).find(|it| !it.is_empty());
     Startup::Pending(detail.cloned().unwrap_or_else(|| format!("{count} of {wanted} started")))
 }
 
 pub(super) fn has_started(row: &AllocationRow) -> bool {
-    match row.phase.as_str() {
-        "running" | "healthy" | "unhealthy" | "exited" | "failed" => true,
-        "pending" | "starting" => row.restarts > 0,
-        _ => false,
-    }
+    row.is_running() || row.has_ended() || is_restarting(row)
 }
 
 /// Why a replica will not get a node, or its new version, as things are. `rows` are those of its stack.
 pub(super) fn find_obstacle(row: &AllocationRow, service: &ServiceRow, rows: &[AllocationRow]) -> Option<String> {
     let is_dependency =
         |other: &&AllocationRow| service.depends_on.iter().any(|name| other.service.rsplit('/').next() == Some(name));
-    match row.reason.as_deref() {
+    match row.reason() {
         // A container that stops may have the room or the port.
-        Some("no-node-fits") if rows.iter().all(|row| row.phase != "stopping") => Some(row.detail.clone()),
-        Some("dependency") => {
+        Some(WaitCode::NoNodeFits) if rows.iter().all(|row| row.phase() != Some(Phase::Stopping)) => {
+            Some(row.detail.clone())
+        }
+        Some(WaitCode::Dependency) => {
             let failing = rows.iter().filter(is_dependency).find(|row| is_failing(row))?;
             Some(format!(
                 "its dependency {} is {}: {}",

@@ -6,6 +6,7 @@ use dunlin_api::{
     Ack, DeployServices, DeployServicesBody, PullPolicy, ScaleBody, ScaleService, ServiceRow, WrittenBody,
 };
 use dunlin_compose::Outline;
+use dunlin_core::query::ServiceState;
 use dunlin_gossip::model::RestartCondition;
 
 use super::stack::{
@@ -42,12 +43,12 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
         // The result of an earlier run must not pass for a new one.
         let is_asked_for = |row: &ServiceRow| {
             let mut named = stack.named.iter().chain(&args.attached.exit_code_from);
-            row.state == "complete" && named.any(|name| name == short_name(row))
+            row.state() == Some(ServiceState::Complete) && named.any(|name| name == short_name(row))
         };
         let is_forced = |row: &ServiceRow| {
             let is_named = stack.named.is_empty() || is_named(short_name(row));
             let is_wanted = if is_named { args.force_recreate } else { args.always_recreate_deps };
-            is_wanted && row.kind != "cron" && row.stopped_replicas.is_none()
+            is_wanted && !row.is_cron() && row.stopped_replicas.is_none()
         };
         before.retain(|row| written.revisions.get(&row.service) == Some(&row.revision));
         before.retain(|row| is_forced(row) || is_asked_for(row) || ended.contains(&row.service));

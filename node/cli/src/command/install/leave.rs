@@ -9,8 +9,9 @@ use dunlin_api::{
     ListProblems, ListVolumes, NodeRow, OrderNode, OrderNodeBody, OrderWord, VolumeRow, WhatIf, WhatIfBody,
     default_timeout_ms,
 };
-use dunlin_core::contract::{Ack, ProblemReason};
-use dunlin_core::query::ask::Change;
+use dunlin_core::contract::{Ack, ProblemReason, TrustEvent};
+use dunlin_core::query::ask::{Change, ReplicaAction};
+use dunlin_gossip::contract::MemberState;
 
 use super::{POLL_INTERVAL, is_agent_running};
 use crate::args::Uninstall;
@@ -64,7 +65,9 @@ pub(super) fn leave(
     }
     let has_exited = || is_agent_running(data_dir).map(|is_running| !is_running);
     let is_removed = || match client.get(ListEvents { follow: false }) {
-        Ok(Events(events)) => Ok(events.iter().any(|event| event.reason.as_deref() == Some("self-removed"))),
+        Ok(Events(events)) => {
+            Ok(events.iter().any(|event| event.reason.as_deref() == Some(TrustEvent::SelfRemoved { by: None }.code())))
+        }
         // A removed agent exits. One that does not answer may also be slow, or have crashed.
         Err(_) => Ok(has_exited()? && has_peers(data_dir).is_ok_and(|has_peers| !has_peers)),
     };
@@ -112,8 +115,7 @@ pub(super) fn hand_over_data(
 /// Names the writes that only this host has. Their problems end with its membership. An older agent lists none.
 fn warn_of_set_aside(client: &Client, me: &NodeRow) {
     for row in client.get(ListProblems).unwrap_or_default() {
-        let is_set_aside =
-            row.reason == ProblemReason::WritesSetAside.code() || row.reason == ProblemReason::DataDamaged.code();
+        let is_set_aside = row.has_reason(ProblemReason::WritesSetAside) || row.has_reason(ProblemReason::DataDamaged);
         if is_set_aside && row.node.as_ref() == Some(&me.name) {
             eprintln!("warning: set-aside writes of {} stay on this host, and leave the cluster with it", row.subject);
         }
@@ -135,7 +137,7 @@ pub(super) fn list_kept_data(client: &Client, me: &NodeRow) -> Result<(), Failur
 fn explain_missing_removal(nodes: &[NodeRow]) -> &'static str {
     if nodes.is_empty() {
         "its agent does not answer"
-    } else if nodes.iter().any(|node| !node.me && node.state.as_deref() == Some("alive")) {
+    } else if nodes.iter().any(|node| !node.me && node.state() == Some(MemberState::Alive)) {
         "no other node has removed it; they may be out of reach, or run an older version"
     } else {
         "no other node answers; check this host's network"
@@ -144,14 +146,16 @@ fn explain_missing_removal(nodes: &[NodeRow]) -> &'static str {
 
 /// True for another node that is not known to be down. A suspect node is usually only slow.
 fn is_live_peer(node: &NodeRow) -> bool {
-    !node.me && matches!(node.state.as_deref(), Some("alive" | "suspect"))
+    !node.me && matches!(node.state(), Some(MemberState::Alive | MemberState::Suspect))
 }
 
 /// Drains the node. Waits for the replicas that fit elsewhere, and until the voters can do without this node.
 fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure> {
     let question = WhatIfBody { changes: vec![Change::Drain(format!("node={}", me.name))] };
     let forecast = client.send(WhatIf, &question, REQUEST_TIMEOUT)?;
-    let will_move = |replica: &String| forecast.changes.iter().any(|c| c.action == "move" && c.replica == *replica);
+    let will_move = |replica: &String| {
+        forecast.changes.iter().any(|c| c.action() == Some(ReplicaAction::Move) && c.replica == *replica)
+    };
     let order = OrderNodeBody {
         node: me.id.clone(),
         order: OrderWord::Drain,

@@ -9,6 +9,7 @@ use dunlin_agent::identity::turned_away::is_turned_away;
 use dunlin_agent::network::RemovalError;
 use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
 use dunlin_api::{ListNodes, NodeRow};
+use dunlin_gossip::contract::MemberState;
 use dunlin_transport::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
@@ -142,7 +143,7 @@ fn try_to_leave(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
         }
         return Ok(());
     };
-    if nodes.iter().all(|node| node.me || node.state.as_deref() == Some("left")) {
+    if nodes.iter().all(|node| node.me || node.state() == Some(MemberState::Left)) {
         leave::list_kept_data(&client, me)?;
         return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
     }

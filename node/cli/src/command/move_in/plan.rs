@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{MoveInBody, PlanMoveIn, Planned};
 use dunlin_compose::Project;
 use dunlin_core::images::PullPolicy;
+use dunlin_core::query::ask::ReplicaAction;
 use dunlin_core::text::listed;
 use dunlin_gossip::model::{Mode, RestartCondition, Service, ServiceName, StackName};
 
@@ -157,7 +158,10 @@ impl Plan {
     pub(super) fn check(&self, client: &Client, push_to: Option<&Client>) -> Result<Planned, Failure> {
         let planned = client.send(PlanMoveIn, &self.build_body(client, push_to)?, placement::TIMEOUT)?;
         let prefix = format!("{}/", self.stack);
-        let waiting = planned.changes.iter().filter(|row| row.action == "wait" && row.replica.starts_with(&prefix));
+        let waiting = planned
+            .changes
+            .iter()
+            .filter(|row| row.action() == Some(ReplicaAction::Wait) && row.replica.starts_with(&prefix));
         let lines: Vec<String> =
             waiting.map(|row| format!("no host can run {}: {}", row.replica, row.why.join("; "))).collect();
         if lines.is_empty() {

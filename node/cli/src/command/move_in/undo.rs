@@ -72,7 +72,7 @@ fn send_removal(client: &Client, stack: &str) -> Result<(), Failure> {
 fn check_exits(client: &Client, stack: &str) -> Result<(), Failure> {
     let prefix = format!("{stack}/");
     let rows = client.get(ListAllocations::default())?;
-    if let Some(row) = rows.iter().find(|row| row.service.starts_with(&prefix) && row.phase != "lost") {
+    if let Some(row) = rows.iter().find(|row| row.service.starts_with(&prefix) && !row.is_lost()) {
         return Err(Failure::failed(format!("{} is {} on {}", row.replica, row.phase, row.node)));
     }
     match containers::list_of_stack(stack)?.iter().find(|container| !container.has_exited) {

@@ -9,6 +9,10 @@ use dunlin_api::{
     AllocationRow, EventRow, LocationRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, Topic, UsagePoint,
     UsageRow, UsageSeries, VolumeRow, read_lenient,
 };
+use dunlin_core::contract::ProblemReason;
+use dunlin_core::query::RunState;
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::Phase;
 use serde_json::{Map, Value};
 
 use crate::command::listing::read_node;
@@ -63,11 +67,12 @@ impl Cluster {
         let find = |problem: &ProblemRow| {
             let own = self.allocations.values().filter(|row| row.service == problem.subject && row.restarts > 1);
             let mut rows: Vec<_> =
-                own.filter(|row| !matches!(row.phase.as_str(), "stopping" | "exited" | "failed" | "lost")).collect();
+                own.filter(|row| !(row.phase() == Some(Phase::Stopping) || row.has_ended() || row.is_lost())).collect();
             rows.sort_by_key(|row| Reverse(row.last_exit.as_ref().map(|exit| exit.at_ms)));
             (problem.subject.clone(), rows.into_iter().take(problem.count).map(|row| row.id.clone()).collect())
         };
-        self.looping = self.problems.values().filter(|problem| problem.reason == "crash-loop").map(find).collect();
+        self.looping =
+            self.problems.values().filter(|problem| problem.has_reason(ProblemReason::CrashLoop)).map(find).collect();
     }
 
     pub(super) fn has_crash_loop(&self, service: &str) -> bool {
@@ -88,7 +93,8 @@ impl Cluster {
     /// True for a run of a scheduled service after which another run has succeeded.
     pub(super) fn is_superseded(&self, row: &AllocationRow) -> bool {
         let mut runs = self.services.get(row.service.as_str()).into_iter().flat_map(|service| &service.runs);
-        row.ended_ms.is_some() && runs.any(|run| run.state == "succeeded" && run.ended_ms > row.ended_ms)
+        row.ended_ms.is_some()
+            && runs.any(|run| run.state() == Some(RunState::Succeeded) && run.ended_ms > row.ended_ms)
     }
 
     /// The allocations of a subject, and its replicas that wait for a node.
@@ -117,7 +123,7 @@ impl Cluster {
 
     /// The nodes of a zone that have not left the cluster.
     pub(super) fn nodes_in<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = &'a NodeRow> {
-        self.nodes.values().filter(move |node| node.zone == zone && node.state.as_deref() != Some("left"))
+        self.nodes.values().filter(move |node| node.zone == zone && node.state() != Some(MemberState::Left))
     }
 
     /// The used and the total amount of a resource on these hosts. None unless all of them have reported it.
@@ -153,9 +159,9 @@ impl Cluster {
 
     /// The numbers of live nodes and of all nodes that have not left.
     pub(super) fn count_nodes(&self) -> (usize, usize) {
-        let members = self.nodes.values().filter(|node| node.state.as_deref() != Some("left"));
+        let members = self.nodes.values().filter(|node| node.state() != Some(MemberState::Left));
         members
-            .fold((0, 0), |(alive, all), node| (alive + usize::from(node.state.as_deref() == Some("alive")), all + 1))
+            .fold((0, 0), |(alive, all), node| (alive + usize::from(node.state() == Some(MemberState::Alive)), all + 1))
     }
 
     /// The numbers of ready and of wanted replicas.

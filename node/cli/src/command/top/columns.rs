@@ -1,7 +1,10 @@
 //! The columns of each list, and the cells of one row.
 
 use dunlin_api::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, VolumeRow};
+use dunlin_core::query::CopyStatus;
 use dunlin_core::text::{RESTARTING, cpus, problem_name};
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::{Phase, ServiceKind};
 
 use super::cluster::{Cluster, Resource, Subject};
 use super::list::{Item, Tab};
@@ -77,15 +80,21 @@ pub(super) fn cells(topic: Tab, item: &Item, cluster: &Cluster, clock: &Clock) -
 }
 
 fn problem(row: &ProblemRow, clock: &Clock) -> Vec<Cell> {
-    let subject = Tone::of_state(&row.severity).cell(&row.subject);
+    let subject = Tone::of_problem(row).cell(&row.subject);
     let since = plain(clock.age(row.since_ms.unwrap_or(0)));
-    vec![state(&row.severity), subject, since, plain(problem_name(&row.reason)), plain(row.describe())]
+    vec![
+        state(&row.severity, Tone::of_problem(row)),
+        subject,
+        since,
+        plain(problem_name(&row.reason)),
+        plain(row.describe()),
+    ]
 }
 
 fn stack(row: &StackRow, cluster: &Cluster) -> Vec<Cell> {
     let subject = Subject::Stack(row.stack.clone());
     let problems = cluster.problems_of(&subject);
-    let worst = problems.first().map(|(_, worst)| Tone::of_state(&worst.severity));
+    let worst = problems.first().map(|(_, worst)| Tone::of_problem(worst));
     vec![
         plain(&row.stack),
         fraction(cluster.count_steady(&subject, row.ready), row.replicas_wanted),
@@ -97,7 +106,7 @@ fn stack(row: &StackRow, cluster: &Cluster) -> Vec<Cell> {
 fn service(row: &ServiceRow, cluster: &Cluster) -> Vec<Cell> {
     let problems = cluster.problems.values().filter(|problem| problem.subject == row.service);
     let detail = match (problems.min_by_key(|problem| problem.rank), listing::service_detail(row)) {
-        (Some(worst), _) => Tone::of_state(&worst.severity).cell(&worst.text),
+        (Some(worst), _) => Tone::of_problem(worst).cell(&worst.text),
         (None, detail) if detail == "-" => Tone::Faint.cell(&row.workload),
         (None, detail) => plain(detail),
     };
@@ -112,13 +121,17 @@ fn service(row: &ServiceRow, cluster: &Cluster) -> Vec<Cell> {
 }
 
 pub(super) fn service_state(row: &ServiceRow, cluster: &Cluster) -> Cell {
-    if cluster.has_crash_loop(&row.service) { Tone::Bad.cell(RESTARTING) } else { state(&row.state) }
+    if cluster.has_crash_loop(&row.service) {
+        Tone::Bad.cell(RESTARTING)
+    } else {
+        state(&row.state, Tone::of_service(row))
+    }
 }
 
 /// The ready replicas of a service, or the succeeded slots of a job.
 pub(super) fn readiness(row: &ServiceRow, cluster: &Cluster) -> Cell {
-    match row.kind.as_str() {
-        "job" | "global-job" => plain(format!("{}/{}", row.succeeded, row.replicas_wanted)),
+    match row.kind() {
+        Some(ServiceKind::Job | ServiceKind::GlobalJob) => plain(format!("{}/{}", row.succeeded, row.replicas_wanted)),
         _ => fraction(cluster.count_steady(&Subject::Service(row.service.clone()), row.ready), row.replicas_wanted),
     }
 }
@@ -143,10 +156,10 @@ pub(super) fn phase(row: &AllocationRow, cluster: &Cluster) -> Cell {
     if cluster.is_looping(row) {
         return Tone::Bad.cell(RESTARTING);
     }
-    if row.phase == "exited" && row.exit_code == Some(0) {
+    if row.phase() == Some(Phase::Exited) && row.exit_code == Some(0) {
         return Tone::Faint.cell("succeeded");
     }
-    let tone = match Tone::of_state(&row.phase) {
+    let tone = match Tone::of_replica(row) {
         Tone::Bad if cluster.is_superseded(row) => Tone::Faint,
         Tone::Good | Tone::Warning if !row.ready && row.restarts > 0 => Tone::Bad,
         Tone::Good if !row.ready => Tone::Warning,
@@ -164,7 +177,7 @@ fn node(row: &NodeRow, cluster: &Cluster) -> Vec<Cell> {
     let indent = if row.zone.is_empty() { "" } else { "  " };
     vec![
         plain(format!("{indent}{}", row.name)),
-        Tone::of_state(or_empty(&row.state)).cell(listing::state(row)),
+        Tone::of_member(row.state()).cell(listing::state(row)),
         heard(row, cluster),
         plain(row.replicas.to_string()),
         used(&[row], Resource::Cpu, cluster),
@@ -206,7 +219,7 @@ fn size(cpu_milli: u64, memory_bytes: u64) -> Cell {
 /// The totals of a zone's live nodes.
 fn zone(name: &str, cluster: &Cluster) -> Vec<Cell> {
     let all = cluster.nodes_in(name).count();
-    let alive: Vec<&NodeRow> = cluster.nodes_in(name).filter(|node| node.state.as_deref() == Some("alive")).collect();
+    let alive: Vec<&NodeRow> = cluster.nodes_in(name).filter(|node| node.state() == Some(MemberState::Alive)).collect();
     let sum = |amount: fn(&NodeRow) -> u64| alive.iter().map(|node| amount(node)).sum::<u64>();
     let cpu_milli = sum(|node| node.cpu_milli);
     let memory_bytes = sum(|node| node.memory_bytes);
@@ -236,9 +249,9 @@ fn rollout(row: &RolloutRow) -> Vec<Cell> {
     let done = if row.replicas == 0 { 100 } else { 100 * row.updated as u64 / row.replicas as u64 };
     vec![
         plain(&row.service),
-        state(&row.state),
+        state(&row.state, Tone::of_rollout(row)),
         plain(format!("{}/{}", row.updated, row.replicas)),
-        Tone::of_state(&row.state).cell(bar(done).text),
+        Tone::of_rollout(row).cell(bar(done).text),
         plain(short_id(&row.revision)),
         plain(short_id(or_empty(&row.from))),
         plain(&row.detail),
@@ -247,15 +260,15 @@ fn rollout(row: &RolloutRow) -> Vec<Cell> {
 
 fn volume(row: &VolumeRow, clock: &Clock) -> Vec<Cell> {
     let [standby, behind, checked, history, protect, size] = describe_copy(row).map(plain);
-    let tone = match row.copy_state.as_str() {
-        "diverged" => Tone::Bad,
-        "behind" | "copying" => Tone::Warning,
+    let tone = match row.copy_state() {
+        Some(CopyStatus::Diverged) => Tone::Bad,
+        Some(CopyStatus::Behind | CopyStatus::Copying) => Tone::Warning,
         _ => behind.tone,
     };
     vec![
         plain(&row.volume),
         plain(&row.node),
-        state(or_empty(&row.state)),
+        state(or_empty(&row.state), Tone::of_member(row.state())),
         plain(clock.age(row.since_ms)),
         standby,
         tone.cell(behind.text),
@@ -269,7 +282,13 @@ fn volume(row: &VolumeRow, clock: &Clock) -> Vec<Cell> {
 }
 
 fn event(row: &EventRow, clock: &Clock) -> Vec<Cell> {
-    vec![plain(clock.age(row.at)), state(&row.level), plain(&row.kind), plain(event_subject(row)), plain(&row.text)]
+    vec![
+        plain(clock.age(row.at)),
+        state(&row.level, Tone::of_event(row)),
+        plain(&row.kind),
+        plain(event_subject(row)),
+        plain(&row.text),
+    ]
 }
 
 /// The subject of an event: `shop/web.2 on n3`, `n3`, or nothing.

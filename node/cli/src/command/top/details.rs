@@ -2,6 +2,8 @@
 
 use dunlin_api::{AllocationRow, Explained, NodeRow, RolloutRow, ServiceRow, StackRow};
 use dunlin_core::text::cpus;
+use dunlin_gossip::contract::NoticeLevel;
+use dunlin_gossip::model::Phase;
 
 use super::cluster::{Cluster, Resource, Subject, Target};
 use super::columns::{self, cpu_percent};
@@ -75,7 +77,7 @@ fn problems(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine
     let rows = cluster.problems_of(subject).into_iter().take(MAX_SECTION_ROWS);
     rows.flat_map(|(_, row)| {
         fields([
-            (&row.reason, Tone::of_state(&row.severity).cell(format!("{}: {}", row.subject, row.describe()))),
+            (&row.reason, Tone::of_problem(row).cell(format!("{}: {}", row.subject, row.describe()))),
             ("  since", moment(row.since_ms.unwrap_or(0), clock)),
             ("  try", plain(&row.remedy)),
         ])
@@ -113,7 +115,7 @@ fn service(row: &ServiceRow, cluster: &Cluster) -> Vec<PageLine> {
 
 fn add_rollout(page: &mut Vec<PageLine>, row: &RolloutRow, clock: &Clock) {
     let lines = fields([
-        ("state", state(&row.state)),
+        ("state", state(&row.state, Tone::of_rollout(row))),
         ("updated", plain(format!("{}/{}", row.updated, row.replicas))),
         ("order", plain(&row.order)),
         ("on failure", plain(&row.on_failure)),
@@ -173,7 +175,7 @@ fn node(row: &NodeRow, cluster: &Cluster) -> Vec<PageLine> {
     };
     let labels = row.labels.iter().map(|(key, value)| format!("{key}={value}"));
     fields([
-        ("state", Tone::of_state(or_empty(&row.state)).cell(listing::state(row))),
+        ("state", Tone::of_member(row.state()).cell(listing::state(row))),
         ("heard", columns::heard(row, cluster)),
         ("address", plain(&row.address)),
         ("replicas", plain(row.replicas.to_string())),
@@ -193,7 +195,7 @@ fn node(row: &NodeRow, cluster: &Cluster) -> Vec<PageLine> {
 fn unready(subject: &Subject, cluster: &Cluster) -> Vec<PageLine> {
     let mut rows = cluster.allocations_of(subject);
     rows.retain(|(_, row)| {
-        (!row.ready || cluster.is_looping(row)) && row.phase != "exited" && !cluster.is_superseded(row)
+        (!row.ready || cluster.is_looping(row)) && row.phase() != Some(Phase::Exited) && !cluster.is_superseded(row)
     });
     rows.sort_by_key(|&(_, row)| natural_key(&row.replica));
     let shown = rows.iter().take(MAX_SECTION_ROWS);
@@ -217,7 +219,7 @@ fn events(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine> 
         .rev()
         .filter(|row| subject.covers(or_empty(&row.service), or_empty(&row.replica), or_empty(&row.node)));
     let lines = rows.take(MAX_SECTION_ROWS).map(|row| {
-        let tone = if row.level == "info" { Tone::Plain } else { Tone::of_state(&row.level) };
+        let tone = if row.level() == Some(NoticeLevel::Info) { Tone::Plain } else { Tone::of_event(row) };
         vec![Tone::Faint.cell(clock.age(row.at)), plain(columns::event_subject(row)), tone.cell(&row.text)]
     });
     align(lines.collect())

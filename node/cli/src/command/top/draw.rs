@@ -198,7 +198,7 @@ fn draw_summary(pen: &mut Pen<'_>, app: &App, clock: &Clock) {
             pen.text(Tone::Heading, &format!("dunlin on {}   ", app.node));
             let problems = app.cluster.problems_of(&Subject::Cluster);
             match problems.first() {
-                Some((_, worst)) => pen.text(Tone::of_state(&worst.severity), &count(problems.len(), "problem")),
+                Some((_, worst)) => pen.text(Tone::of_problem(worst), &count(problems.len(), "problem")),
                 None => pen.text(Tone::Good, "no problems"),
             }
             let totals =

@@ -4,6 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dunlin_api::{AllocationRow, NodeRow, Topic};
+use dunlin_core::query::{RolloutState, SubjectKind};
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::Phase;
 
 use super::cluster::{Cluster, Key, Resource, Subject, Target};
 use super::columns;
@@ -126,7 +129,7 @@ impl ListView {
             Tab::Nodes => return self.sorted_nodes(cluster),
             Tab::Rollouts => {
                 let mut rows: Vec<_> = cluster.rollouts.iter().filter(|(key, _)| covers(key)).collect();
-                rows.sort_by_key(|(_, row)| row.state == "done");
+                rows.sort_by_key(|(_, row)| row.state() == Some(RolloutState::Done));
                 rows.into_iter().map(|(key, _)| key).collect()
             }
             Tab::Events => {
@@ -150,13 +153,14 @@ impl ListView {
     /// Hides allocations that were lost with their node and are replaced, as `dunlin ps` does.
     fn sorted_allocations<'a>(&self, cluster: &'a Cluster) -> Vec<&'a Key> {
         let mut rows = cluster.allocations_of(&self.scope);
-        let lost = rows.iter().filter(|(_, row)| row.phase == "lost");
+        let lost = rows.iter().filter(|(_, row)| row.is_lost());
         let lost: BTreeSet<&str> = lost.map(|(_, row)| row.replica.as_str()).collect();
-        let is_replacement =
-            |row: &AllocationRow| (row.ready || row.phase == "exited") && lost.contains(row.replica.as_str());
+        let is_replacement = |row: &AllocationRow| {
+            (row.ready || row.phase() == Some(Phase::Exited)) && lost.contains(row.replica.as_str())
+        };
         let replacements = cluster.allocations.values().filter(|row| is_replacement(row));
         let replaced: BTreeSet<&str> = replacements.map(|row| row.replica.as_str()).collect();
-        rows.retain(|(_, row)| row.phase != "lost" || !replaced.contains(row.replica.as_str()));
+        rows.retain(|(_, row)| !row.is_lost() || !replaced.contains(row.replica.as_str()));
         rows.sort_by_cached_key(|&(_, row)| {
             let amount = match self.order {
                 Order::Name => None,
@@ -182,7 +186,7 @@ impl ListView {
         rows.sort_by_cached_key(|&(_, node)| {
             (
                 node.zone.as_str(),
-                node.state.as_deref() == Some("alive"),
+                node.state() == Some(MemberState::Alive),
                 Reverse(fullness(node)),
                 natural_key(&node.name),
             )
@@ -208,11 +212,11 @@ impl ListView {
         Some(match self.topic {
             Tab::Problems => {
                 let row = cluster.problems.get(key)?;
-                let subject = match row.kind.as_str() {
-                    "node" => Subject::Node(row.subject.clone()),
-                    "stack" => Subject::Stack(row.subject.clone()),
-                    "volume" => Subject::of("", "", or_empty(&row.node)),
-                    "service" => Subject::of(&row.subject, or_empty(&row.replica), ""),
+                let subject = match row.kind() {
+                    Some(SubjectKind::Node) => Subject::Node(row.subject.clone()),
+                    Some(SubjectKind::Stack) => Subject::Stack(row.subject.clone()),
+                    Some(SubjectKind::Volume) => Subject::of("", "", or_empty(&row.node)),
+                    Some(SubjectKind::Service) => Subject::of(&row.subject, or_empty(&row.replica), ""),
                     _ => Subject::Cluster,
                 };
                 Target {

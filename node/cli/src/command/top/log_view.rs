@@ -86,7 +86,7 @@ impl LogView {
     /// Selects the current allocations. If they are too many, those that are not ready come first.
     pub(super) fn select_current(&mut self, cluster: &Cluster) -> Vec<LogSource> {
         let mut rows = cluster.allocations_of(&self.target.subject);
-        rows.retain(|(_, row)| !row.id.is_empty() && row.phase != "lost");
+        rows.retain(|(_, row)| !row.id.is_empty() && !row.is_lost());
         rows.sort_by_key(|(_, row)| (row.ready, !self.labels.contains_key(&row.id)));
         let mut found: Vec<_> = rows.iter().map(|(_, row)| (&*row.id, &*row.replica, &*row.node)).collect();
         let Target { subject, allocation, node, .. } = self.target.clone();

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dunlin_api::{
-    Ack, MoveBody, OrderNode, OrderNodeBody, OrderRollout, OrderWord, PointRow, RestartBody, RestartServices,
-    RestoreBody, RolloutBody, RolloutWord, RunNow, ScaleBody, ScaleService, StartBody, StartMove, StartRestore,
-    StartServices, StopBody, StopServices, WrittenBody,
+    Ack, MoveBody, OrderNode, OrderNodeBody, OrderRollout, OrderWord, PointCause, PointRow, RestartBody,
+    RestartServices, RestoreBody, RolloutBody, RolloutWord, RunNow, ScaleBody, ScaleService, StartBody, StartMove,
+    StartRestore, StartServices, StopBody, StopServices, WrittenBody,
 };
 
 use super::text::{Cell, Tone};
@@ -132,13 +132,13 @@ pub(super) fn describe_point(point: &PointRow, now_ms: u64) -> String {
     let time = time.split(['T', '.']).nth(1).unwrap_or_default();
     let age = span(now_ms.saturating_sub(point.at_ms) / 1_000);
     let doubt = if point.suspect { "suspect, " } else { "" };
-    let kind = match point.kind.as_str() {
-        "saved" => "on request",
-        "before-deletion" => "before a deletion",
-        "before-boot" => "before a boot",
-        "before-damage" => "before damage",
-        "set-aside" => "set aside",
-        kind => kind,
+    let kind = match point.kind() {
+        Some(PointCause::Saved) => "on request",
+        Some(PointCause::BeforeDeletion) => "before a deletion",
+        Some(PointCause::BeforeBoot) => "before a boot",
+        Some(PointCause::BeforeDamage) => "before damage",
+        Some(PointCause::SetAside) => "set aside",
+        _ => &point.kind,
     };
     format!("{time}Z ({age} ago), {doubt}{kind}, {}", bytes(point.bytes))
 }

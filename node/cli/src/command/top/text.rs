@@ -1,5 +1,10 @@
 //! The text that views are made of: cells with a tone, ages, bars, filters and line wrapping.
 
+use dunlin_api::{AllocationRow, EventRow, ProblemRow, RolloutRow, ServiceRow};
+use dunlin_core::contract::Severity;
+use dunlin_core::query::{RolloutState, ServiceState};
+use dunlin_gossip::contract::{MemberState, NoticeLevel};
+use dunlin_gossip::model::Phase;
 use ratatui::text::Span;
 
 use crate::render;
@@ -19,13 +24,52 @@ pub(super) enum Tone {
 }
 
 impl Tone {
-    /// The tone for a state of a node, service or rollout, a replica's phase, or a severity.
-    pub(super) fn of_state(state: &str) -> Self {
+    pub(super) const fn of_member(state: Option<MemberState>) -> Self {
         match state {
-            "alive" | "ready" | "healthy" | "running" | "done" | "complete" | "scheduled" => Self::Good,
-            "down" | "lost" | "failed" | "unhealthy" | "rolled-back" | "error" => Self::Bad,
-            "left" | "exited" | "suspended" | "info" => Self::Faint,
+            Some(MemberState::Alive) => Self::Good,
+            Some(MemberState::Down) => Self::Bad,
+            Some(MemberState::Left) => Self::Faint,
+            Some(MemberState::Suspect) | None => Self::Warning,
+        }
+    }
+
+    pub(super) fn of_service(row: &ServiceRow) -> Self {
+        use ServiceState::{Complete, Failed, Ready, Running, Scheduled, Suspended};
+        match row.state() {
+            Some(Ready | Running | Complete | Scheduled) => Self::Good,
+            Some(Failed) => Self::Bad,
+            Some(Suspended) => Self::Faint,
             _ => Self::Warning,
+        }
+    }
+
+    pub(super) fn of_rollout(row: &RolloutRow) -> Self {
+        match row.state() {
+            Some(RolloutState::Done) => Self::Good,
+            Some(RolloutState::Failed | RolloutState::RolledBack) => Self::Bad,
+            _ => Self::Warning,
+        }
+    }
+
+    pub(super) fn of_replica(row: &AllocationRow) -> Self {
+        match row.phase() {
+            Some(Phase::Running | Phase::Healthy) => Self::Good,
+            Some(Phase::Unhealthy | Phase::Failed) => Self::Bad,
+            Some(Phase::Exited) => Self::Faint,
+            _ if row.is_lost() => Self::Bad,
+            _ => Self::Warning,
+        }
+    }
+
+    pub(super) fn of_problem(row: &ProblemRow) -> Self {
+        if row.severity() == Some(Severity::Error) { Self::Bad } else { Self::Warning }
+    }
+
+    pub(super) fn of_event(row: &EventRow) -> Self {
+        match row.level() {
+            Some(NoticeLevel::Info) => Self::Faint,
+            Some(NoticeLevel::Error) => Self::Bad,
+            Some(NoticeLevel::Warn) | None => Self::Warning,
         }
     }
 
@@ -47,9 +91,9 @@ pub(super) fn plain(text: impl Into<String>) -> Cell {
     if text.is_empty() { Tone::Faint.cell("-") } else { Tone::Plain.cell(text) }
 }
 
-/// A cell that shows a state in its tone.
-pub(super) fn state(state: &str) -> Cell {
-    if state.is_empty() { plain("") } else { Tone::of_state(state).cell(state) }
+/// A cell that shows a state in this tone, or a faint `-` if there is none.
+pub(super) fn state(state: &str, tone: Tone) -> Cell {
+    if state.is_empty() { plain("") } else { tone.cell(state) }
 }
 
 /// A cell such as `2/3`, whose tone says whether any are missing.

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{AllocationRow, DataChange, Move, NodeRow, Supposed};
+use dunlin_api::{AllocationRow, Move, NodeRow, Supposed};
+use dunlin_core::query::ask::{DataAction, ReplicaAction};
 use dunlin_core::text::cpus;
 
 use super::cluster::Cluster;
@@ -50,7 +51,7 @@ fn outcome(result: &Supposed) -> Vec<PageLine> {
     }
     lines.extend(crate::command::placement::describe_reach(result).into_iter().map(|line| Tone::Warning.cell(line)));
     for change in &result.data {
-        let tone = if change.action == DataChange::LOSE { Tone::Bad } else { Tone::Warning };
+        let tone = if change.action() == Some(DataAction::Lose) { Tone::Bad } else { Tone::Warning };
         lines.push(tone.cell(describe_data(change)));
     }
     for application in &result.applications {
@@ -71,7 +72,7 @@ fn nodes(result: &Supposed, cluster: &Cluster) -> Vec<PageLine> {
     let holding = cluster.allocations.values().filter(|row| row.cpu_reserved_milli + row.memory_reserved_bytes > 0);
     let rows: BTreeMap<&str, &AllocationRow> = holding.map(|row| (row.replica.as_str(), &**row)).collect();
     let mut changed: BTreeMap<&str, (Load, Load)> = BTreeMap::new();
-    for change in result.changes.iter().filter(|change| change.action != "stay") {
+    for change in result.changes.iter().filter(|change| change.action() != Some(ReplicaAction::Stay)) {
         let row = rows.get(change.replica.as_str()).copied();
         changed.entry(&change.to).or_default().0.add(row);
         changed.entry(&change.from).or_default().1.add(row);
@@ -104,9 +105,9 @@ fn fullness(node: &NodeRow, added: Load, removed: Load) -> Cell {
 }
 
 fn replica(change: &Move) -> PageLine {
-    let to = match (change.to.as_str(), change.action.as_str()) {
-        ("", "wait") => Tone::Bad.cell("no node"),
-        ("", action) => Tone::Warning.cell(action),
+    let to = match (change.to.as_str(), change.action()) {
+        ("", Some(ReplicaAction::Wait)) => Tone::Bad.cell("no node"),
+        ("", _) => Tone::Warning.cell(&change.action),
         (node, _) => plain(node),
     };
     vec![plain(&change.replica), plain(&change.from), plain("→"), to, Tone::Faint.cell(change.why.join("; "))]

@@ -115,7 +115,7 @@ impl Run<'_> {
     /// An agent grants no lease for a while after its start. Armed data would stop if the next one were silent too.
     fn wait_for_voter(&self, target: &Target, report: &Report) {
         let volumes = self.job.client.get(ListVolumes);
-        if !volumes.is_ok_and(|rows| rows.iter().all(|row| row.protect != ProtectionLevel::Failover.as_str())) {
+        if !volumes.is_ok_and(|rows| rows.iter().all(|row| row.protect() != Some(ProtectionLevel::Failover))) {
             report.progress(&target.name, "waiting until all agents grant leases again");
             thread::sleep(LEASE + RENEW);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dunlin_api::ExtendedAllocationRow;
+use dunlin_gossip::model::Phase;
 
 use crate::args::Durability;
 use crate::command::write;
@@ -70,7 +71,9 @@ impl Deadline {
 /// True while a first start, or the check of an image, has no result yet. The check's own timing bounds that.
 pub(super) fn awaits_first_result(row: &ExtendedAllocationRow) -> bool {
     let is_unchecked = row.image_check.as_ref().is_some_and(|check| check.healthy.is_none());
-    (row.first_start || is_unchecked) && row.base.restarts < super::MAX_RESTARTS && row.base.phase == "running"
+    (row.first_start || is_unchecked)
+        && row.base.restarts < super::MAX_RESTARTS
+        && row.base.phase() == Some(Phase::Running)
 }
 
 #[cfg(test)]

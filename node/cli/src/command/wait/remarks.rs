@@ -113,7 +113,7 @@ fn list_failed_first_starts(rows: &[ExtendedAllocationRow]) -> Vec<(&ExtendedAll
     // Between two runs of a crash loop, the last failure is that of a start which found its data still empty.
     let is_repeated = |row: &ExtendedAllocationRow, failure: &FirstStartFailureRow| {
         let is_last = row.base.last_exit.as_ref().is_some_and(|exit| exit.at_ms == failure.at_ms);
-        is_last && row.base.restarts > 1 && matches!(row.base.phase.as_str(), "pending" | "starting")
+        is_last && row.base.restarts > 1 && row.base.is_starting()
     };
     let failed = rows.iter().filter_map(|row| Some((row, row.first_start_failure.as_ref()?)));
     let recent = failed.filter(|(row, it)| now < Wall(it.at_ms).plus(RESTART_SHOWN) && !is_repeated(row, it));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_api::AllocationRow;
 use dunlin_core::text::RUN_ONCE_HINT;
+use dunlin_gossip::model::Phase;
 use dunlin_gossip::time::Wall;
 
 use crate::render::table::cell;
@@ -50,7 +51,7 @@ impl Uptimes {
         let before = std::mem::take(&mut self.runs);
         let is_first_look = std::mem::take(&mut self.is_first_look);
         let mut young = BTreeSet::new();
-        for row in rows.iter().filter(|row| matches!(row.phase.as_str(), "running" | "healthy")) {
+        for row in rows.iter().filter(|row| matches!(row.phase(), Some(Phase::Running | Phase::Healthy))) {
             let old_at = match before.get(&row.id) {
                 Some((restarts, old_at)) if *restarts == row.restarts => *old_at,
                 _ if is_first_look && self.ran_before_write(row) => now,

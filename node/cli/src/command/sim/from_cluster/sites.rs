@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use dunlin_api::{ExtendedNodeRow, RoundTripsRow};
 use dunlin_core::query::ExportedNode;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::is_public;
 use dunlin_sim::scenario::SiteKind;
 
@@ -28,7 +29,8 @@ impl Sites {
     /// Groups the simulated `nodes` by the sites that their `rows` show.
     pub(super) fn new(nodes: &[ExportedNode], rows: &[ExtendedNodeRow]) -> Self {
         // A reinstalled host has the name of a node that is down.
-        let live = rows.iter().filter(|row| matches!(row.base.state.as_deref(), Some("alive" | "suspect")));
+        let live =
+            rows.iter().filter(|row| matches!(row.base.state(), Some(MemberState::Alive | MemberState::Suspect)));
         let known: BTreeMap<&str, Site> =
             live.map(|row| (row.base.name.as_str(), (row.site.clone(), find_kind(row)))).collect();
 

@@ -1,6 +1,7 @@
 //! Moves between views, runs the commands after `:`, and starts actions on a row.
 
 use dunlin_api::History;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::limits::MAX_REPLICAS;
 
 use super::{App, Effect, Link, Mode, View};
@@ -76,7 +77,7 @@ impl App {
             return self.warn("select a service or a replica to open a shell");
         }
         let rows = self.cluster.allocations_of(&target.subject).into_iter().map(|(_, row)| row);
-        let running = rows.filter(|row| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy"));
+        let running = rows.filter(|row| row.is_running());
         let named = target.allocation.as_ref();
         match running.min_by_key(|&row| (Some(&row.id) != named, !row.ready, natural_key(&row.replica))) {
             Some(row) => self.effects.push(Effect::Shell { allocation: row.id.clone(), replica: row.replica.clone() }),
@@ -124,7 +125,7 @@ impl App {
     pub(super) fn confirm_move(&mut self, target: Target) {
         let Some(volume) = target.volume else { return self.warn(SELECT_VOLUME) };
         let others =
-            self.cluster.nodes.values().filter(|it| it.state.as_deref() == Some("alive") && it.name != target.node);
+            self.cluster.nodes.values().filter(|it| it.state() == Some(MemberState::Alive) && it.name != target.node);
         let mut names: Vec<String> = others.map(|node| node.name.clone()).collect();
         if names.is_empty() {
             return self.warn("no other node is alive");

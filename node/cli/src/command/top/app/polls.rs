@@ -126,7 +126,7 @@ impl App {
     fn usage_nodes(&self) -> BTreeSet<&str> {
         let mut nodes = BTreeSet::new();
         let mut add = |key: &str| {
-            let row = self.cluster.allocations.get(key).filter(|row| !row.node_id.is_empty() && row.phase != "lost");
+            let row = self.cluster.allocations.get(key).filter(|row| !row.node_id.is_empty() && !row.is_lost());
             nodes.extend(row.map(|row| row.node_id.as_str()));
             nodes.len() < MAX_USAGE_NODES
         };
