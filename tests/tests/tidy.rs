@@ -2,6 +2,7 @@
 //! docs that match the code.
 
 mod layers;
+mod row_words;
 
 use std::collections::BTreeSet;
 use std::fs;
