@@ -305,7 +305,7 @@ pub(super) fn summary(outcome: &Outcome) -> String {
         text.push_str(&format!("\n  {load}"));
     }
     for broken in &outcome.violations {
-        text.push_str(&format!("\n  BROKEN {} at {} s: {}", broken.invariant, broken.at_s, broken.detail));
+        text.push_str(&format!("\n  BROKEN {}: {}", broken.invariant, broken.detail));
     }
     text
 }

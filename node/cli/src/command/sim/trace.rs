@@ -70,10 +70,11 @@ pub(in crate::command) fn replay(file: &str, json: bool) -> CommandResult {
             format!("differs from the recorded run ({recorded}), so this is another build of dunlin")
         })?;
     }
-    if replayed.outcome.violations.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+    match replayed.outcome.violations.len() {
+        0 => Ok(ExitCode::SUCCESS),
+        1 => Err(Failure::failed("1 promise broken")),
+        count => Err(Failure::failed(format!("{count} promises broken"))),
     }
-    Err(Failure::failed(format!("{} promises broken", replayed.outcome.violations.len())))
 }
 
 #[derive(Serialize)]
