@@ -244,7 +244,7 @@ impl Node {
         }
         // The host, or the agent's options, may offer fewer resources than before.
         self.shed(now, out);
-        self.config.header.adopted = self.owned.map.keys().copied().collect();
+        self.config.header.adopted = self.owned.keys().copied().collect();
         self.stage_header();
         self.scheduler.mark_all_own(&self.owned);
         self.rebalancer.on_adopted(snapshot!(self));

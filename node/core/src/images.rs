@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::eviction::in_use;
 use crate::contract::RegistryRejection;
-use crate::data::deploy::apply::renew_dependents;
+use crate::revisions::renew_dependents;
 use crate::text::listed;
 use crate::view::View;
 
@@ -320,4 +320,4 @@ pub fn digest(spec: &ServiceSpec) -> Option<&str> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

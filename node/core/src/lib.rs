@@ -19,7 +19,7 @@
 //!
 //! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`claims`], `allocation`, `rollout`,
 //! [`requests`], `nodes`, [`jobs`], [`data`], [`lease`], `network`, [`http`], [`notify`], `boot`,
-//! `forecast`, [`query`].
+//! `projection`, `forecast`, [`query`].
 //!
 //! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
 //! make the same decisions.
@@ -62,10 +62,12 @@ mod nodes;
 pub mod notify;
 mod poison;
 pub mod port_variable;
+mod projection;
 pub mod public_zone;
 pub mod query;
 pub mod registries;
 pub mod requests;
+mod revisions;
 mod rollout;
 pub mod secrets;
 mod snapshot;
@@ -79,7 +81,7 @@ pub mod view;
 
 /// The paths from which clients of version 0.3.0 import a deploy's mounted paths.
 pub mod storage {
-    pub use crate::data::deploy::{Finding, Kind, LocalPath, PathUse};
+    pub use crate::contract::paths::{Finding, Kind, LocalPath, PathUse};
 }
 
 pub use boot::Base;

@@ -3,14 +3,19 @@
 //! A subsystem gets a [`Snapshot`], changes only its own state, and returns effects. The engine carries them out and
 //! takes a new snapshot for the next call.
 
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, ReplicaKey, RosterEntry, ServiceKey, ServiceName, StackManifest, StackName, Wave};
+use dunlin_gossip::model::{
+    AllocId, NodeOrders, ReplicaKey, Resources, RosterEntry, ServiceKey, ServiceName, ServiceSpec, StackManifest,
+    StackName, TaintEffect, Wave,
+};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId};
+use dunlin_placement::{self as placement, Candidate, HeldPorts, Misfit, Room, WaitingReplica};
 
 use crate::allocation::OwnAllocations;
 use crate::contract::NodeConfig;
@@ -52,10 +57,10 @@ pub(crate) use snapshot;
 impl Snapshot<'_> {
     /// This node's allocations of a replica, in order.
     pub(crate) fn own_of(self, replica: &ReplicaKey) -> Vec<AllocId> {
-        let own = || self.owned.map.iter().filter(|(_, own)| own.is_of(replica)).map(|(id, _)| *id);
+        let own = || self.owned.iter().filter(|(_, own)| own.is_of(replica)).map(|(id, _)| *id);
         let known = || self.view.of_replica(replica).filter(|(node, ..)| *node == self.me).map(|(_, id, _)| id);
         debug_assert!(own().eq(known()), "the view holds what this node claims");
-        if self.owned.map.len() <= SCAN_LIMIT { own().collect() } else { known().collect() }
+        if self.owned.len() <= SCAN_LIMIT { own().collect() } else { known().collect() }
     }
 
     /// The roster entry of a node, even if the node was removed since.
@@ -97,5 +102,37 @@ impl Snapshot<'_> {
         let held = self.gossip.state().upcoming(&RecordId::wave(stack));
         let newest = held.iter().filter_map(Record::read_as::<Wave>).max_by_key(|wave| wave.deployed);
         newest.filter(|wave| wave.deployed > in_force)
+    }
+
+    /// Why a replica must leave this node: a constraint, a `NoExecute` taint, or data on another node. Room, ports and
+    /// drivers never evict.
+    pub(crate) fn cannot_stay(self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
+        let Snapshot { me, view, .. } = self;
+        if let Some(taint) =
+            view.orders_of(me).find_untolerated_taint(&spec.placing.tolerations, Some(TaintEffect::NoExecute))
+        {
+            return Some(Misfit::Tainted(taint.to_string()));
+        }
+        if let Some(misfit) =
+            view.data_elsewhere(replica, spec, me).or_else(|| view.user_data_elsewhere(&replica.service, me))
+        {
+            return Some(misfit);
+        }
+        let header = view.nodes().get(&me).and_then(|known| known.header.as_deref());
+        let candidate = Candidate {
+            node: me,
+            header: header.unwrap_or(&self.config.header),
+            room: Room::needed(spec),
+            units: &[],
+            after_stops: (Room::needed(spec), &[]),
+            learnt: Resources::default(),
+            taken: HeldPorts::none(),
+            services: &[],
+            orders: NodeOrders::none(),
+            hash: 0,
+            weight: 1,
+        };
+        placement::misfit(&WaitingReplica { replica, spec, refused_by: &[] }, &candidate)
+            .filter(|misfit| matches!(misfit, Misfit::NotThisNode | Misfit::Constraint(_)))
     }
 }

@@ -160,6 +160,13 @@ pub fn listed(mut names: Vec<String>) -> String {
     names.join(", ") + &more
 }
 
+/// Returns the name of a volume's home node. For a removed node, the name comes from the home record.
+pub(crate) fn home_name(view: &View, node: NodeId) -> String {
+    let is_known = published_name(view, node).is_some();
+    let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
+    homes.find_map(|home| home.name.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

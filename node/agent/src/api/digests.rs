@@ -1,5 +1,6 @@
 //! Asks engines for the digests that a deploy needs. [`dunlin_core::images`] decides what to ask and what answers mean.
 
+use dunlin_core::data::deploy::keep_images;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -91,7 +92,7 @@ pub(super) async fn keep_found_images(
         (inquiry, answer.ok().flatten())
     };
     let answers: Vec<_> = stream::iter(inquiries).map(ask).buffered(MAX_LOOKUPS).collect().await;
-    found::keep_images(decided, answers);
+    keep_images(decided, answers);
     Ok(())
 }
 

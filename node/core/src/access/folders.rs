@@ -12,8 +12,8 @@ use core::mem::take;
 
 use dunlin_gossip::model::{Grant, MountSource, Service, ServiceName, ServiceSpec, StackName, VolumeName};
 
+use crate::contract::paths::LocalPath;
 use crate::contract::{AccessRejection, DeployOptions};
-use crate::data::deploy::LocalPath;
 use crate::view::View;
 use crate::view::mounts::{is_within, list_enclosing, normalize};
 

@@ -54,6 +54,7 @@ mod timers;
 mod uptime;
 
 use alloc::boxed::Box;
+use alloc::collections::btree_map::{Iter, Keys, Values};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -313,7 +314,7 @@ pub(crate) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant
 /// All allocations of this node, and the records that wait to be published.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnAllocations {
-    pub(crate) map: BTreeMap<AllocId, OwnAllocation>,
+    map: BTreeMap<AllocId, OwnAllocation>,
     refusals: BTreeMap<ReplicaKey, Refusal>,
     /// The next batch. A later write to a register replaces an earlier one.
     staged: BTreeMap<RecordId, Option<Vec<u8>>>,
@@ -326,6 +327,30 @@ pub(crate) struct OwnAllocations {
 }
 
 impl OwnAllocations {
+    pub(crate) fn get(&self, id: &AllocId) -> Option<&OwnAllocation> {
+        self.map.get(id)
+    }
+
+    pub(crate) fn iter(&self) -> Iter<'_, AllocId, OwnAllocation> {
+        self.map.iter()
+    }
+
+    pub(crate) fn keys(&self) -> Keys<'_, AllocId, OwnAllocation> {
+        self.map.keys()
+    }
+
+    pub(crate) fn values(&self) -> Values<'_, AllocId, OwnAllocation> {
+        self.map.values()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.map.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.map.is_empty()
+    }
+
     /// Adds a new or restored claim.
     pub(crate) fn insert(&mut self, id: AllocId, own: OwnAllocation) {
         self.map.insert(id, own);

@@ -74,7 +74,7 @@ impl NewClaim<'_> {
         replaced().filter_map(|alloc| alloc.held.as_ref()).for_each(|held| device::release(&mut units, &held.devices));
         let devices =
             device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(AdmitError::NoDevice)?;
-        let others = cluster.owned.map.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
+        let others = cluster.owned.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
         let taken = HeldPorts::of(others.map(|(_, own)| &own.record));
         let ports = host_ports::choose(spec, replica, me, &config.header, &config.port_range, &taken, &BTreeSet::new());
         let ports = ports.map_err(|_| AdmitError::NoPort)?;
@@ -112,8 +112,7 @@ impl NewClaim<'_> {
     /// node may take both after their planned nodes did not.
     fn is_excluded(self, cluster: Snapshot<'_>) -> bool {
         let service = &self.replica.service;
-        let live =
-            cluster.owned.map.iter().filter(|(id, own)| own.record.phase.is_live() && !self.replaces.contains(id));
+        let live = cluster.owned.iter().filter(|(id, own)| own.record.phase.is_live() && !self.replaces.contains(id));
         let mut others = live.map(|(_, own)| &own.record.replica).filter(|other| *other != self.replica);
         let siblings = others.clone().filter(|other| other.service == *service).count();
         let limit = self.current.service.spec.placing.max_per_node;
@@ -124,7 +123,7 @@ impl NewClaim<'_> {
     /// The own allocations that must end before this one starts: those that it replaces, and those that an older claim
     /// on the replica was waiting for. A replica with data also waits for its stopping runs, so that two never write.
     fn predecessors(self, cluster: Snapshot<'_>) -> BTreeSet<AllocId> {
-        let owned = &cluster.owned.map;
+        let owned = cluster.owned;
         let older =
             self.replaces.iter().filter_map(|id| owned.get(id)).filter(|own| own.record.replica == *self.replica);
         let inherited = older.flat_map(|own| own.after.iter().copied());
@@ -132,6 +131,6 @@ impl NewClaim<'_> {
         let runs = if has_data { cluster.own_of(self.replica) } else { Vec::new() };
         let stopping =
             runs.into_iter().filter(|id| owned.get(id).is_some_and(|own| own.record.phase == Phase::Stopping));
-        self.replaces.iter().copied().chain(inherited).chain(stopping).filter(|id| owned.contains_key(id)).collect()
+        self.replaces.iter().copied().chain(inherited).chain(stopping).filter(|id| owned.get(id).is_some()).collect()
     }
 }

@@ -6,14 +6,11 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DriverKind, NodeOrders, Phase, Prefer, ReplicaKey, Resources, Service, ServiceSpec, Slot,
-    TaintEffect, UpdateOrder, Workload,
+    AllocId, Allocation, DriverKind, Phase, Prefer, ReplicaKey, Service, ServiceSpec, Slot, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::RecordId;
-use dunlin_placement::{
-    self as placement, Candidate, HeldPorts, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix,
-};
+use dunlin_placement::{self as placement, PlanInput, PlanLedger, WaitingReplica, WorkloadMix};
 
 use super::entries::decide_by_entry;
 use super::rules::{self, ClaimView};
@@ -66,7 +63,7 @@ impl Scheduler {
         leaving: Option<&str>,
         now: Instant,
     ) -> Judgement {
-        let Some(own) = cluster.owned.map.get(&id) else { return Judgement::Keep };
+        let Some(own) = cluster.owned.get(&id) else { return Judgement::Keep };
         let record = &own.record;
         let replica = &own.record.replica;
         if let Some(peer) = cluster.owned.lost_peer(own) {
@@ -88,7 +85,7 @@ impl Scheduler {
         if has_ended(record) && (is_current || cluster.view.unmet_dependency(&replica.service).is_some()) {
             return Judgement::Keep;
         }
-        if let Some(misfit) = cannot_stay(cluster, replica, binding_spec(own, current)) {
+        if let Some(misfit) = cluster.cannot_stay(replica, binding_spec(own, current)) {
             return Judgement::Stop(misfit.to_string());
         }
         let is_leaving = cluster.view.is_leaving(cluster.me, record);
@@ -113,7 +110,7 @@ impl Scheduler {
 
     /// Judges an allocation whose slot is not wanted.
     fn judge_unwanted(&mut self, cluster: Snapshot<'_>, record: &Allocation) -> Judgement {
-        let may_stay = |spec: &ServiceSpec| cannot_stay(cluster, &record.replica, spec).is_none();
+        let may_stay = |spec: &ServiceSpec| cluster.cannot_stay(&record.replica, spec).is_none();
         if stand_in::must_stand_in(cluster, record, may_stay) {
             self.stand_ins.insert(record.replica.clone());
             return Judgement::Keep;
@@ -311,7 +308,7 @@ fn wait_for_image(
     // While a container runs here, a missing engine is only restarting.
     let has_engine =
         own.spec().is_some_and(is_container) || cluster.config.header.drivers.contains(&DriverKind::Docker);
-    if !has_engine || cannot_stay(cluster, replica, &current.service.spec).is_some() {
+    if !has_engine || cluster.cannot_stay(replica, &current.service.spec).is_some() {
         return None;
     }
     match own.has_image(cluster.view, current) {
@@ -347,38 +344,6 @@ fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, current: &InForce) 
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me);
     mine.is_none_or(|mine| ledger.rules_allow_restart(mine, &WaitingReplica { replica, spec, refused_by: &[] }))
-}
-
-/// Why a replica must leave this node: a constraint, a `NoExecute` taint, or data on another node. Room, ports and
-/// drivers never evict.
-pub(crate) fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
-    let Snapshot { me, view, .. } = cluster;
-    if let Some(taint) =
-        view.orders_of(me).find_untolerated_taint(&spec.placing.tolerations, Some(TaintEffect::NoExecute))
-    {
-        return Some(Misfit::Tainted(taint.to_string()));
-    }
-    if let Some(misfit) =
-        view.data_elsewhere(replica, spec, me).or_else(|| view.user_data_elsewhere(&replica.service, me))
-    {
-        return Some(misfit);
-    }
-    let header = view.nodes().get(&me).and_then(|known| known.header.as_deref());
-    let candidate = Candidate {
-        node: me,
-        header: header.unwrap_or(&cluster.config.header),
-        room: Room::needed(spec),
-        units: &[],
-        after_stops: (Room::needed(spec), &[]),
-        learnt: Resources::default(),
-        taken: HeldPorts::none(),
-        services: &[],
-        orders: NodeOrders::none(),
-        hash: 0,
-        weight: 1,
-    };
-    placement::misfit(&WaitingReplica { replica, spec, refused_by: &[] }, &candidate)
-        .filter(|misfit| matches!(misfit, Misfit::NotThisNode | Misfit::Constraint(_)))
 }
 
 /// The specification whose constraints apply to an allocation. An old revision keeps its own constraints until its turn

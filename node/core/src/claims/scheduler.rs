@@ -91,7 +91,7 @@ impl Scheduler {
 
     /// Marks the selected replicas among those that this node has claimed.
     pub(crate) fn mark_own(&mut self, owned: &OwnAllocations, is_selected: impl Fn(&ReplicaKey) -> bool) {
-        let own = owned.map.values().map(|own| &own.record.replica);
+        let own = owned.values().map(|own| &own.record.replica);
         own.filter(|replica| is_selected(replica)).for_each(|replica| self.mark(replica.clone()));
     }
 
@@ -121,7 +121,7 @@ impl Scheduler {
     pub(crate) fn mark_outdated(&mut self, cluster: Snapshot<'_>, service: &ServiceKey) {
         let Some(current) = cluster.view.services().get(service) else { return };
         // Revisions are compared first: nearly all are current, and names cost more to compare.
-        let others = cluster.owned.map.values().filter(|own| own.record.revision != current.revision);
+        let others = cluster.owned.values().filter(|own| own.record.revision != current.revision);
         let old = others.map(|own| &own.record.replica).filter(|replica| replica.service == *service);
         old.for_each(|replica| self.mark(replica.clone()));
     }
@@ -133,7 +133,7 @@ impl Scheduler {
             is_selected(service)
                 && cluster.view.services().get(service).is_some_and(|current| current.revision != own.record.revision)
         };
-        cluster.owned.map.values().filter(is_old).for_each(|own| self.mark(own.record.replica.clone()));
+        cluster.owned.values().filter(is_old).for_each(|own| self.mark(own.record.replica.clone()));
     }
 
     /// Marks the replicas of a service whose turn has come to leave a drained node.

@@ -14,6 +14,7 @@ mod moves;
 mod notify;
 mod operation;
 mod output;
+pub mod paths;
 mod problem_reason;
 mod rejection;
 mod request;

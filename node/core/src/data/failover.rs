@@ -361,7 +361,7 @@ impl Failover {
     /// Ends the pause of each container that could start now. An extension of the lease is not enough for that.
     fn resume_paused(&self, situation: Situation<'_>, effects: &mut FailoverEffects) {
         let Situation { cluster: Snapshot { view, owned, .. }, tenures, now, .. } = situation;
-        for (id, own) in owned.map.iter().filter(|(_, own)| own.is_paused && !own.stop.is_interrupted()) {
+        for (id, own) in owned.iter().filter(|(_, own)| own.is_paused && !own.stop.is_interrupted()) {
             let is_fenced = effects.fences.iter().any(|fence| fence.alloc == *id);
             if (is_fenced || !self.allows_start(situation, own)) && !planted(Bug::ResumesUnconfirmed) {
                 continue;

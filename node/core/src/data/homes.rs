@@ -144,7 +144,7 @@ impl VolumeHomes {
 
     /// Records that an allocation on this node has started, which means that its volumes have data.
     pub(crate) fn on_started(&mut self, cluster: Snapshot<'_>, id: AllocId) {
-        let Some(own) = cluster.owned.map.get(&id) else { return };
+        let Some(own) = cluster.owned.get(&id) else { return };
         let Some(spec) = own.spec() else { return };
         self.are_names_stale |= own.record.host_name.is_some();
         for volume in placement::required_volumes(&own.record.replica, spec) {
@@ -177,8 +177,7 @@ impl VolumeHomes {
         // If a home was forgotten while a replica here used the volume, the data is still here, so the new home is not
         // vacant. An ended allocation does not count, because its data was abandoned and may be gone.
         let has_run = |own: &&OwnAllocation| own.record.holds_resources() && own.record.endpoint.is_some();
-        let is_vacant =
-            |volume: &&VolumeName| !cluster.owned.map.values().filter(has_run).any(|own| mounts(own, volume));
+        let is_vacant = |volume: &&VolumeName| !cluster.owned.values().filter(has_run).any(|own| mounts(own, volume));
         let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect_set();
         let since = home_stamp(cluster, wall);
         let name = Some(cluster.config.header.name.clone());
@@ -196,7 +195,7 @@ impl VolumeHomes {
         if cluster.view.volumes().contains_key(volume) || cluster.view.old_data_at(cluster.me, volume).is_some() {
             return None;
         }
-        let user = cluster.owned.map.values().find(|own| own.record.phase.is_live() && mounts(own, volume))?;
+        let user = cluster.owned.values().find(|own| own.record.phase.is_live() && mounts(own, volume))?;
         Self::plan_claim(cluster, &user.record.replica, user.spec()?, wall)
     }
 
@@ -215,9 +214,8 @@ impl VolumeHomes {
     /// Plans to release the vacant homes that no live allocation needs. Such a volume can then be placed anywhere, and
     /// no operator has to resolve a conflict between the vacant home and a home with data.
     pub(crate) fn plan_release(&self, cluster: Snapshot<'_>) -> Option<HomeUpdate> {
-        let is_needed = |volume: &VolumeName| {
-            cluster.owned.map.values().any(|own| own.record.phase.is_live() && mounts(own, volume))
-        };
+        let is_needed =
+            |volume: &VolumeName| cluster.owned.values().any(|own| own.record.phase.is_live() && mounts(own, volume));
         let mut released = BTreeSet::new();
         let mut homes = Vec::new();
         for volume in self.vacant.iter().filter(|volume| !is_needed(volume)) {

@@ -8,6 +8,7 @@
 
 mod arrivals;
 pub(crate) mod handover;
+pub(crate) mod obstacle;
 pub(crate) mod orders;
 mod step;
 

@@ -22,7 +22,7 @@ use dunlin_gossip::wire::{Kind, RecordId, codec};
 use crate::allocation::OwnAllocation;
 use crate::contract::{CopyCommand, DesiredEvent, MoveFailure, RUN_OF_LABEL};
 use crate::jobs::one_off::is_unnamed;
-use crate::rollout::without_restarts;
+use crate::revisions::without_restarts;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::{listed, node_name};
 use crate::view::headers::{knows_updates, live_headers};
@@ -243,7 +243,7 @@ fn is_serving(view: &View, key: &ServiceKey) -> bool {
 
 /// True if another service of the stack runs on here until this node has its next image.
 fn has_pulling_sibling(cluster: Snapshot<'_>, key: &ServiceKey) -> bool {
-    cluster.owned.map.values().any(|own| {
+    cluster.owned.values().any(|own| {
         let other = &own.record.replica.service;
         let is_pulling = own.record.phase.is_live() && own.awaits_image();
         let is_outdated = cluster.view.services().get(other).is_some_and(|it| it.revision != own.record.revision);
@@ -413,7 +413,7 @@ impl UpdateGate {
         let mut effects = GateEffects { delayed: core::mem::take(&mut self.delayed), ..GateEffects::default() };
         let mut waiting: BTreeMap<_, Vec<AllocId>> = BTreeMap::new();
         for id in self.held.keys() {
-            let own = cluster.owned.map.get(id);
+            let own = cluster.owned.get(id);
             match own.and_then(|own| Some((&own.record.replica.service.stack, find_awaited(view, own)?))) {
                 Some(update) => waiting.entry(update).or_default().push(*id),
                 None => effects.released.push(*id),

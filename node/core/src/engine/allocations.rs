@@ -95,7 +95,7 @@ impl Node {
 
     pub(crate) fn on_exited(&mut self, id: AllocId, end: RunEnd, now: Instant, out: &mut Outputs) {
         self.failover.on_run_changed(now);
-        let lacks_lease = self.owned.map.get(&id).is_some_and(|own| lacks_lease(self.situation(now), own));
+        let lacks_lease = self.owned.get(&id).is_some_and(|own| lacks_lease(self.situation(now), own));
         self.call_owned(now, out, |owned, call| owned.on_exited(call, id, end, lacks_lease));
     }
 
@@ -146,7 +146,7 @@ impl Node {
             Effect::TryStart(id) => self.try_start(id, now, out),
             Effect::GiveUp(id, why) => self.give_up(id, &why, now, out),
             Effect::RunBegins(id) => {
-                if let Some(own) = self.owned.map.get(&id) {
+                if let Some(own) = self.owned.get(&id) {
                     self.failover.on_start(&self.view, id, own, now);
                 }
             }

@@ -12,11 +12,11 @@ use crate::contract::settings::{Encoded, Setting};
 use crate::data::backup::coverage;
 use crate::data::backup::state::{ClusterState, SavedNode, SavedService};
 use crate::data::homes::host_names;
-use crate::forecast::misses::home_name;
 use crate::images::stored::needed_by;
 use crate::jobs::one_off::is_unnamed;
 use crate::notify::targets;
 use crate::requests::revisions;
+use crate::text::home_name;
 use crate::{registries, secrets};
 
 impl ClusterState {

@@ -81,7 +81,7 @@ impl Node {
             // The lease comes first, so that nothing is preempted for a replica that may not start.
             let has_lease = self.leases.acquire(claim.replica, claim.current.service.spec.prefer, now);
             let claimed = if has_lease { self.claim(claim, now, wall, out) } else { None };
-            let epoch = claimed.and_then(|id| self.owned.map.get(&id)).map(|own| own.record.epoch);
+            let epoch = claimed.and_then(|id| self.owned.get(&id)).map(|own| own.record.epoch);
             if claimed.is_some() {
                 for id in &attempt.victims {
                     self.call_owned(now, out, |owned, call| owned.preempt(call, *id, claim.replica, wall));

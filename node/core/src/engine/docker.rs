@@ -38,7 +38,7 @@ impl Node {
             return None;
         }
         let mut clients = BTreeMap::new();
-        for (id, own) in self.owned.map.iter().filter(|(_, own)| own.record.holds_resources()) {
+        for (id, own) in self.owned.iter().filter(|(_, own)| own.record.holds_resources()) {
             let service = &own.record.replica.service;
             // An adopted container may run a revision that no record describes any more.
             let spec = own.spec().or_else(|| Some(&self.view.network_spec(service)?.spec));

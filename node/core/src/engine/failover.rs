@@ -97,7 +97,7 @@ impl Node {
         }
         if effects.allows_starts {
             self.start_arrivals(now, out);
-            for id in self.owned.map.keys().copied().collect::<Vec<AllocId>>() {
+            for id in self.owned.keys().copied().collect::<Vec<AllocId>>() {
                 self.call_owned(now, out, |owned, call| owned.hasten_start(call, id));
             }
         }

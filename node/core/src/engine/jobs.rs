@@ -96,8 +96,8 @@ impl Node {
     }
 
     fn publish_finishes(&mut self, now: Instant, wall: Wall) {
-        let owned = &self.owned.map;
-        self.jobs.reported.retain(|id| owned.contains_key(id));
+        let owned = &self.owned;
+        self.jobs.reported.retain(|id| owned.get(id).is_some());
         let ended = owned.iter().filter(|(id, own)| {
             matches!(own.record.phase, Phase::Exited | Phase::Failed) && !self.jobs.reported.contains(*id)
         });

@@ -100,7 +100,7 @@ impl Node {
         if !self.is_network_active() {
             return;
         }
-        let owned = self.owned.map.iter().filter(|(_, own)| own.record.holds_resources());
+        let owned = self.owned.iter().filter(|(_, own)| own.record.holds_resources());
         let containers = owned.map(|(id, own)| (*id, own.container())).collect_map();
         let is_alone = self.gossip.roster_size() <= 1;
         let awaits_copy =
@@ -170,7 +170,7 @@ impl Node {
                 }
                 Effect::Report(event) => self.log.node(self.me, event),
                 Effect::ReportOf(alloc, event) => {
-                    let Some(own) = self.owned.map.get(&alloc) else { continue };
+                    let Some(own) = self.owned.get(&alloc) else { continue };
                     self.log.replica(self.me, &own.record.replica, event);
                 }
             }
@@ -184,7 +184,7 @@ impl Node {
             let address = self.owned.namespace_owner(own, peer)?.record.address;
             (address != own.record.address).then_some((*id, address))
         };
-        let changes: Vec<(AllocId, Option<Ipv4Addr>)> = self.owned.map.iter().filter_map(differs).collect();
+        let changes: Vec<(AllocId, Option<Ipv4Addr>)> = self.owned.iter().filter_map(differs).collect();
         for (id, address) in changes {
             self.call_owned(now, out, |owned, call| owned.set_address(call, id, address));
         }
@@ -193,7 +193,7 @@ impl Node {
     /// Assigns an address to an allocation that is about to start. Returns false if the allocation must wait for an
     /// address.
     pub(crate) fn assign_address(&mut self, id: AllocId, now: Instant, out: &mut Outputs) -> bool {
-        let Some(own) = self.owned.map.get(&id) else { return false };
+        let Some(own) = self.owned.get(&id) else { return false };
         let placement = match own.namespace() {
             Some(Namespace::Own) => self.network.place(&self.view, own.record.address, now),
             Some(Namespace::OfPeer(peer)) => {
@@ -247,7 +247,7 @@ impl Node {
     /// Removes the addresses from this node's records if it no longer takes part in the network.
     pub(crate) fn drop_addresses_if_outside(&mut self, now: Instant, out: &mut Outputs) {
         if self.config.header.network.is_none() {
-            let all: Vec<AllocId> = self.owned.map.keys().copied().collect();
+            let all: Vec<AllocId> = self.owned.keys().copied().collect();
             for id in all {
                 self.call_owned(now, out, |owned, call| owned.set_address(call, id, None));
             }

@@ -86,14 +86,15 @@ impl Node {
         }
         for id in contested {
             out.cost += COMPARE_COST * self.gossip.state().siblings(&id).len() as u64;
-            if let Some(row) = conflicts::of_register(self.snapshot(), &id).filter(has_loser) {
+            let is_merged = conflicts::Subject::of(&id) == Some(conflicts::Subject::NodeOrders);
+            if let Some(row) = conflicts::of_register(self.snapshot(), &id).filter(|row| !is_merged || has_loser(row)) {
                 self.log.conflict(id, &row.what);
             }
         }
     }
 }
 
-/// True if a conflict kept a requested change from taking effect.
+/// True if a conflict of a node's orders kept a requested change from taking effect.
 ///
 /// Concurrent orders for a node are merged. An order loses in three cases only: another value of the same label or
 /// taint wins, a later drain replaces its deadline, or it tried to remove orders that remain in force.
@@ -103,8 +104,7 @@ fn has_loser(conflict: &ConflictRow) -> bool {
         let is_value = name.starts_with("labels.") || name.starts_with("taints.") || name == "drain.deadline";
         is_value && field.here.is_some()
     };
-    let mut versions = conflict.versions.iter();
-    conflict.kind != "node" || versions.any(|version| version.removed || version.difference.iter().any(is_beaten))
+    conflict.versions.iter().any(|version| version.removed || version.difference.iter().any(is_beaten))
 }
 
 #[cfg(test)]

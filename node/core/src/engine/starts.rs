@@ -17,7 +17,7 @@ use crate::view::mounts::list_mount_points;
 impl Node {
     /// Starts an allocation if it is due and nothing bars it. One that is barred tries again within a second.
     pub(super) fn try_start(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let is_due = self.owned.map.get(&id).is_some_and(|own| own.is_due_to_start(now));
+        let is_due = self.owned.get(&id).is_some_and(|own| own.is_due_to_start(now));
         if !is_due || self.failed || !self.startup.is_adopted() {
             return;
         }
@@ -25,7 +25,7 @@ impl Node {
             return;
         }
 
-        let Some(own) = self.owned.map.get(&id) else { return };
+        let Some(own) = self.owned.get(&id) else { return };
         let awaits_turn = self.mover.arrivals.holds(self.snapshot(), own, now);
         let is_held = |spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now);
         let may_start = self.leases.allows_start(self.snapshot(), id, own, now)
@@ -53,7 +53,7 @@ impl Node {
     /// Sends the start command for the current run of an allocation. It has the deadline of the leases, so the workload
     /// never runs without its guard.
     pub(super) fn send_start(&self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let Some(own) = self.owned.map.get(&id) else { return };
+        let Some(own) = self.owned.get(&id) else { return };
         let Some(service) = &own.service else { return };
         let spec = &service.spec;
         out.push(Output::Driver(DriverCommand::Start(Box::new(StartSpec {
@@ -100,7 +100,7 @@ impl Node {
         if planted(Bug::KeeperUntold) {
             return None;
         }
-        let own = self.owned.map.get(&id)?;
+        let own = self.owned.get(&id)?;
         earliest(self.leases.deadline_of(own), self.failover.deadline_of(self.situation(now), id, own))
     }
 }

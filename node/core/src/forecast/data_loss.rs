@@ -12,10 +12,10 @@ use dunlin_gossip::{word_accessors, word_enum};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::data_move::find_obstacle;
 use super::paths::Paths;
 use crate::data::failover::conditions::{is_armed, is_being_restored};
 use crate::data::failover::visitors::lacks_live_entry;
+use crate::data::moves::obstacle::find_obstacle;
 use crate::data::moves::orders::{choose_target, moves_with_drain};
 use crate::text::node_name;
 use crate::view::View;

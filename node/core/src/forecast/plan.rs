@@ -18,15 +18,13 @@ use dunlin_placement::preempt::Preemption;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
-use super::{
-    Headroom, Move, QueuedReplica, ReplicaAction, empty_ledger, headroom, place_all, ports, refusals, take_leaseless,
-    together, untaken, waiting,
-};
+use super::{Headroom, Move, ReplicaAction, ports, together};
 use crate::contract::Rejection;
 use crate::history::ChangedService;
 use crate::network::{self, cluster_ports};
 use crate::nodes::drain::max_parallel_moves;
+use crate::projection::turns::{StopFirstQueue, queue_kept, replace_in_place};
+use crate::projection::{QueuedReplica, empty_ledger, headroom, place_all, refusals, take_leaseless, untaken, waiting};
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
 use crate::validate;

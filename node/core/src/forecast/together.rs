@@ -10,8 +10,8 @@ use dunlin_placement as placement;
 use dunlin_placement::{Group, WaitingReplica};
 
 use super::Move;
-use super::misses::{describe_data_home, describe_misfit};
 use crate::autoscale::Scaled;
+use crate::projection::misses::{describe_data_home, describe_misfit};
 use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
 use crate::view::groups::Apart;

@@ -17,9 +17,9 @@ use dunlin_routes::{AddressRange, Declared, HostName, PathMatch, Route};
 
 use super::guesses::list_exposed;
 use super::routes::{ClusterRoute, declared, is_enabled, redirect_to_page, resolve};
-use crate::network::open_ports::{listener, runs};
 use crate::view::View;
 use crate::view::headers::header_of;
+use crate::view::network::{listener, runs};
 
 pub(crate) fn build_map(view: &View) -> HttpMap {
     let mut finder = PortFinder::new(view);

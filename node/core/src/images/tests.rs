@@ -6,11 +6,11 @@ use super::*;
 
 pub(super) const DAY_MS: u64 = 86_400_000;
 
-pub(super) fn name(text: &str) -> ServiceName {
+pub(crate) fn name(text: &str) -> ServiceName {
     ServiceName::new(text).expect("a name")
 }
 
-pub(super) fn service(image: &str) -> Service {
+pub(crate) fn service(image: &str) -> Service {
     let image = Image { image: image.into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
     Service { mode: Mode::Replicated(1), spec: ServiceSpec::bare(Workload::Docker(image)) }
 }

@@ -32,7 +32,7 @@ fn key(replica: &ReplicaKey) -> Key {
 
 /// This node's allocations of a replica.
 fn list_own<'a>(cluster: Snapshot<'a>, replica: &ReplicaKey) -> Vec<(AllocId, &'a OwnAllocation)> {
-    cluster.own_of(replica).into_iter().filter_map(|id| Some((id, cluster.owned.map.get(&id)?))).collect()
+    cluster.own_of(replica).into_iter().filter_map(|id| Some((id, cluster.owned.get(&id)?))).collect()
 }
 
 /// The epoch of this node's newest claim on a replica.
@@ -59,7 +59,7 @@ impl Leases {
 
     /// Requests the leases of the allocations that this boot has adopted.
     pub(crate) fn resume(&mut self, owned: &OwnAllocations, now: Instant) {
-        for own in owned.map.values().filter(|own| own.is_leased()) {
+        for own in owned.values().filter(|own| own.is_leased()) {
             let replica = &own.record.replica;
             self.replicas.entry(replica.clone()).or_insert_with(|| Lease::new(key(replica), now));
         }

@@ -25,7 +25,7 @@ pub(crate) fn names_for_start(cluster: Snapshot<'_>, own: &OwnAllocation) -> Con
         names.custom.take_if(|name| others().any(|service| uses_name(service, name)));
     }
     // This stack may have been deployed after those containers got their names.
-    let neighbours = cluster.owned.map.values().filter(|other| other.record.replica.service.stack != *stack);
+    let neighbours = cluster.owned.values().filter(|other| other.record.replica.service.stack != *stack);
     for name in neighbours.filter(|other| other.start_address().is_some()).filter_map(custom_name) {
         if cluster.view.services_of(stack).any(|service| uses_name(service, name)) {
             names.revoked.insert(name.to_string());

@@ -3,6 +3,7 @@
 //! The planner's own rules answer for cluster ports, with the listeners that the nodes report. Any other port is open
 //! on the hosts of its replicas. One host costs a few lookups, so callers ask only for the hosts that they show.
 
+use crate::view::network::{listener, runs};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,10 +12,9 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, Phase, Port, PortSpec, Protocol, PublishScope, PublishedPort, Reach, ServiceKey, ServiceSpec,
-    TakenPort, is_public,
+    Port, PortSpec, Protocol, PublishScope, PublishedPort, Reach, ServiceKey, ServiceSpec, is_public,
 };
-use dunlin_network::{Listener, NetworkMap, PortSurvey};
+use dunlin_network::{NetworkMap, PortSurvey};
 
 use super::{floating, map, nat};
 use crate::view::View;
@@ -72,21 +72,11 @@ impl<'a> OpenPorts<'a> {
     }
 }
 
-/// The listener that a node has reported.
-pub(crate) const fn listener(taken: &TakenPort) -> Listener {
-    Listener { port: taken.port, address: taken.address }
-}
-
 /// True if a service's containers run, and none of them has an address in the service network.
 pub(crate) fn is_outside(view: &View, key: &ServiceKey) -> bool {
     let live = view.of_service(key).filter(|(node, ..)| view.is_up(*node)).map(|(.., alloc)| alloc);
     let mut running = live.filter(|alloc| runs(alloc)).peekable();
     running.peek().is_some() && running.all(|alloc| alloc.address.is_none())
-}
-
-/// True if an allocation's workload has started and is not stopping.
-pub(crate) const fn runs(alloc: &Allocation) -> bool {
-    matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
 }
 
 /// One port of a service.

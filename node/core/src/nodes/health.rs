@@ -84,7 +84,7 @@ impl HostHealth {
         if self.moves_at.is_empty() || planted(Bug::FaultedHostKeeps) {
             return BTreeSet::new();
         }
-        let live = owned.map.iter().filter(|(_, own)| own.record.phase.is_live());
+        let live = owned.iter().filter(|(_, own)| own.record.phase.is_live());
         let (movable, staying): (Vec<_>, Vec<_>) = live.partition(|(_, own)| may_leave(view, own));
         // A replica stops with its peer, so the peers of those that stay must stay too.
         let needed = owned.find_peers(staying.into_iter().map(|(_, own)| own).collect());

@@ -20,7 +20,7 @@ use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
-use crate::{forecast, images};
+use crate::{images, projection};
 
 /// All allocations, and the replicas that wait for one, in the order of their names.
 #[must_use]
@@ -93,7 +93,7 @@ pub(super) fn waiting_replicas<'a>(
     for (key, current) in services {
         open.extend(unclaimed(node, key, current).into_iter().map(|replica| (replica, current.clone())));
     }
-    forecast::keep_old_revisions(node.view(), &mut open, |_| true);
+    projection::keep_old_revisions(node.view(), &mut open, |_| true);
     let obstacles = all_reasons(node, &open);
     let waiting = open.into_iter().zip(obstacles).map(|((replica, current), obstacle)| {
         let reason = obstacle
@@ -122,7 +122,7 @@ pub(super) fn allocation_row(
 
 fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Option<Leaving>) -> AllocationRow {
     let view = node.view();
-    let own = node.owned.map.get(&id).map(|own| own.record.clone());
+    let own = node.owned.get(&id).map(|own| own.record.clone());
     let record = own.or_else(|| {
         let record = node.gossip().state().value(&RecordId::allocation(at, id))?;
         record.read_as::<Allocation>()

@@ -24,12 +24,12 @@ use crate::autoscale::Scaled;
 use crate::autoscale::text::ExplainedSize;
 use crate::contract::{Rejection, ServiceRejection};
 use crate::engine::Node;
-use crate::forecast::misses::{describe_data_home, describe_misfit};
 pub use crate::forecast::{
     AddressMove, Change, CopyFigures, DataAction, DataChange, Headroom, Move, Planned, ReplicaAction, Risk, Supposed,
     Survival, UrlChange, list_critical_nodes, list_critical_uplinks, may_have_notes, plan, suppose,
 };
-use crate::forecast::{due, empty_ledger, index_of, refusal_text, untaken};
+use crate::projection::misses::{describe_data_home, describe_misfit};
+use crate::projection::{due, empty_ledger, index_of, refusal_text, untaken};
 use crate::rollout::dependency;
 use crate::text::{bytes, cpus, node_name, replica_text};
 use crate::view::{InForce, View};

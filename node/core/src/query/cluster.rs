@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ModelObject;
 use crate::engine::Node;
-use crate::forecast::misses::home_name;
+use crate::text::home_name;
 use crate::text::published_name;
 
 /// The nodes and services of a cluster.

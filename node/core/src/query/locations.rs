@@ -15,10 +15,11 @@ use super::allocations::waiting_replicas;
 use super::{RouteRow, count_replicas};
 use crate::contract::WaitReason;
 use crate::engine::Node;
-use crate::forecast::misses::home_name;
-use crate::network::open_ports::{OpenPorts, ServicePort, listener, runs};
+use crate::network::open_ports::{OpenPorts, ServicePort};
+use crate::text::home_name;
 use crate::text::{listed, node_name};
 use crate::view::headers::{header_of, live_headers};
+use crate::view::network::{listener, runs};
 use crate::view::{InForce, View};
 
 /// The most nodes whose addresses one port lists. A thousand nodes can have the same port open.

@@ -16,9 +16,9 @@ use dunlin_placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica}
 use super::{rollouts, unclaimed};
 use crate::contract::WaitReason;
 use crate::engine::Node;
-use crate::forecast;
-use crate::forecast::misses::{Tally, describe_data_home};
 use crate::nodes::drain;
+use crate::projection;
+use crate::projection::misses::{Tally, describe_data_home};
 use crate::rollout::dependency;
 use crate::text::node_name;
 use crate::view::{InForce, View};
@@ -49,7 +49,7 @@ pub(super) fn waits<'a>(
             beside.insert(first, current.clone());
         }
     }
-    forecast::keep_old_revisions(node.view(), &mut open, |_| true);
+    projection::keep_old_revisions(node.view(), &mut open, |_| true);
     let unclaimed = open.keys().zip(all_reasons(node, &open));
     let unclaimed = unclaimed.map(|(first, why)| (first.service.clone(), Wait { is_unclaimed: true, why: lines(why) }));
     let beside = beside.iter().zip(all_reasons(node, &beside)).map(|((first, current), why)| {
@@ -172,13 +172,13 @@ fn find_obstacles<T: Clone>(
     }
     let view = node.view();
     // Include expired refusals: they explain why a replica has waited so long.
-    let refused = forecast::refusals(view, open);
+    let refused = projection::refusals(view, open);
     let candidates = view.candidates();
     let mix = view.mix();
     let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let mut told = ReasonCache::default();
     let mut all = Vec::with_capacity(open.len());
-    for (waiting, current) in forecast::waiting(open, &refused).iter().zip(open.values()) {
+    for (waiting, current) in projection::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
         let silence = || if needs_majority { node.leases.majority_wait_reason(node.snapshot()) } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
@@ -235,7 +235,7 @@ fn tally_misfits<'a>(
             // Only the slot's own node can have refused it.
             let own = view.refusals(waiting.replica).filter(|(_, refusal)| refusal.revision == revision);
             let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect_map();
-            (forecast::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
+            (projection::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
         }
         Slot::Number(_) | Slot::Run(..) => (0..nodes.len(), view.recent_refusals(waiting.replica, revision)),
     };

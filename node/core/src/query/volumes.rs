@@ -19,7 +19,7 @@ use crate::data::failover::conditions::{
 };
 use crate::engine::Node;
 use crate::forecast::CopyFigures;
-use crate::forecast::misses::home_name;
+use crate::text::home_name;
 use crate::text::replica_text;
 use crate::view::View;
 use crate::view::headers::{header_of, is_older};

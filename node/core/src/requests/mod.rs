@@ -124,6 +124,7 @@ impl Node {
             }
             Request::Rollout { service, order, ack, timeout } => {
                 let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
+                rollback::check_undo(view, &service, &batch)?;
                 self.edit(bare, batch, policy(ack, timeout), now, wall)
             }
             Request::RollBack { rollback, ack, timeout } => {

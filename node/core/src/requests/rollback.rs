@@ -548,3 +548,13 @@ fn cancel_restores(cluster: Snapshot<'_>, rollback: &DataRollback) -> Batch {
     }
     writes.into_iter().collect()
 }
+
+/// Refuses an order that returns a service to a revision with other data, or with routes that are taken by now.
+pub(super) fn check_undo(view: &View, key: &ServiceKey, batch: &Batch) -> Result<(), Reply> {
+    let register = RecordId::service(key);
+    let payload = batch.iter().find(|(id, _)| *id == register).and_then(|(_, payload)| payload.as_ref());
+    let Some(Ok((earlier, _))) = payload.map(|payload| codec::decode_known::<Service>(payload)) else { return Ok(()) };
+    check_rollback(view, key, earlier.clone())?;
+    crate::http::routes::check_rollback(view, &key.stack, [(key.clone(), earlier)])?;
+    Ok(())
+}

@@ -19,7 +19,6 @@ use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 use super::turns;
 use crate::autoscale::sizes;
 use crate::contract::{Reply, RolloutOrder, ServiceRejection};
-use crate::data::deploy;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::{View, merged_rollout};
 
@@ -344,10 +343,6 @@ impl<'a> RolloutEditor<'a> {
         }
         let mut payload = codec::encode(&mode);
         payload.extend_from_slice(specification);
-        if let Ok((earlier, _)) = codec::decode_known::<Service>(&payload) {
-            deploy::check_rollback(self.cluster.view, key, Service::clone(&earlier))?;
-            crate::http::routes::check_rollback(self.cluster.view, &key.stack, [(key.clone(), earlier)])?;
-        }
         let target = self.target(key, &payload);
         let policy = self.latest_rollout(key).map(|rollout| rollout.policy).unwrap_or_default();
         let begun = self.begin_rollout(key, policy, target, stamp, true);

@@ -24,5 +24,5 @@ mod turns;
 pub(crate) mod wave;
 
 pub(crate) use editor::{RolloutEditor, halt_reason};
-pub(crate) use restart::{pause_warning, without_restarts};
+pub(crate) use restart::pause_warning;
 pub(crate) use turns::Turns;

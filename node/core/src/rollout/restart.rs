@@ -4,6 +4,7 @@
 //! deploy keeps that time, so deploying the same file again restarts nothing. A job has no rollouts: all its slots run
 //! again.
 
+use crate::revisions::without_restarts;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -172,16 +173,6 @@ impl RolloutEditor<'_> {
             .at_revision(key, revision)
             .is_some_and(|known| without_restarts(&known.spec) == without_restarts(spec))
     }
-}
-
-/// A specification without the fields that only cause restarts.
-pub(crate) fn without_restarts(spec: &ServiceSpec) -> ServiceSpec {
-    let mut spec = spec.clone();
-    spec.restarted_ms = 0;
-    for first in &mut spec.depends_on {
-        first.revision = None;
-    }
-    spec
 }
 
 /// A warning for the author of a revision, if the rollouts of its service are paused.

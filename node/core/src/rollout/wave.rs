@@ -286,6 +286,6 @@ fn is_healthy(cluster: Snapshot<'_>, stack: &StackName) -> bool {
         current.is_some_and(|current| current.revision == record.revision)
             && (record.is_updated() || record.phase == Phase::Exited)
     };
-    let own = cluster.owned.map.values().map(|own| &own.record);
+    let own = cluster.owned.values().map(|own| &own.record);
     own.filter(|record| record.replica.service.stack == *stack).all(is_ready)
 }

@@ -12,12 +12,12 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AddressClaim, Allocation, FloatingAddress, HostFault, NodeHeader, Phase, PoolChoice, Service, ServiceKey,
-    SubnetClaim,
+    SubnetClaim, TakenPort,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, Record, RecordId};
-use dunlin_network::{AddressTable, Pools, Readiness, SubnetTable, gateway, merge_claims, winning_choice};
+use dunlin_network::{AddressTable, Listener, Pools, Readiness, SubnetTable, gateway, merge_claims, winning_choice};
 use ipnet::Ipv4Net;
 use serde::de::DeserializeOwned;
 
@@ -262,4 +262,14 @@ pub(crate) const fn readiness(alloc: &Allocation) -> Option<Readiness> {
         Phase::Stopping => Some(Readiness::Stopping),
         Phase::Exited | Phase::Failed => None,
     }
+}
+
+/// The listener that a node has reported.
+pub(crate) const fn listener(taken: &TakenPort) -> Listener {
+    Listener { port: taken.port, address: taken.address }
+}
+
+/// True if an allocation's workload has started and is not stopping.
+pub(crate) const fn runs(alloc: &Allocation) -> bool {
+    matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
 }

@@ -210,7 +210,7 @@ impl Rebalancer {
             return Check::Cancel;
         };
         self.check_at = Some(now + CHECK_PAUSE);
-        if let Some((id, own)) = cluster.owned.map.iter().find(|(_, own)| has_missed_move(cluster, own, now)) {
+        if let Some((id, own)) = cluster.owned.iter().find(|(_, own)| has_missed_move(cluster, own, now)) {
             self.avoided.insert(own.record.replica.service.clone());
             return Check::Abandon(*id);
         }
@@ -218,7 +218,7 @@ impl Rebalancer {
             self.check_at = Some(until);
             return Check::Wait;
         }
-        if !may_claim || self.is_barred || cluster.owned.map.values().any(|own| is_moving(cluster, own)) {
+        if !may_claim || self.is_barred || cluster.owned.values().any(|own| is_moving(cluster, own)) {
             return Check::Wait;
         }
         if arrival.cause == Cause::Confirmed {
@@ -337,7 +337,7 @@ fn count_replicas(cluster: Snapshot<'_>, before: Epoch) -> usize {
     };
     let is_older =
         |own: &&OwnAllocation| own.record.phase.is_live() && own.record.epoch < before && own.relieves.is_none();
-    cluster.owned.map.values().filter(is_older).filter(is_replicated).count()
+    cluster.owned.values().filter(is_older).filter(is_replicated).count()
 }
 
 /// True while a moved replica is not ready here, or still runs on its old node.

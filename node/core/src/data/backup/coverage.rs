@@ -10,7 +10,7 @@ use dunlin_gossip::model::{CopyState, DataGroup, GroupId, Home, MovedData, Volum
 
 use crate::data::deploy::host_paths::list_written;
 use crate::data::deploy::protection::{is_worth_copying, list_homeless};
-use crate::forecast::misses::home_name;
+use crate::text::home_name;
 use crate::view::View;
 use crate::view::headers::{header_of, is_older};
 

@@ -5,14 +5,13 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
-use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{
-    Constraint, ContainerOption, FileTree, HostPathFacts, MountSource, Purpose, RevisionId, Service, ServiceName,
-    Shipment, Workload,
+    Constraint, ContainerOption, FileTree, HostPathFacts, MountSource, Purpose, Service, ServiceName, Shipment,
+    Workload,
 };
-use dunlin_gossip::wire::codec;
 
 use super::paths::Treatment;
+use crate::revisions::renew_dependents;
 use crate::view::mounts::{binds, normalize};
 
 /// Adds home constraints, shipped file contents and the facts about host paths to the services.
@@ -31,27 +30,6 @@ pub(super) fn apply(
     }
     renew_dependents(&mut services);
     services
-}
-
-/// Updates the revision in each `depends_on` entry with `restart: true`, so that a changed file or image also restarts
-/// the dependent services.
-pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
-    let mut revisions: BTreeMap<ServiceName, RevisionId> = BTreeMap::new();
-    let mut entered = BTreeSet::new();
-    let mut open: Vec<ServiceName> = services.keys().cloned().collect();
-    // Depth first: a service is visited a second time, after all of its dependencies.
-    while let Some(name) = open.pop() {
-        let Some(service) = services.get_mut(&name).filter(|_| !revisions.contains_key(&name)) else { continue };
-        let named = service.spec.depends_on.iter_mut().filter(|first| first.revision.is_some());
-        if entered.insert(name.clone()) {
-            open.extend([name].into_iter().chain(named.map(|first| first.service.clone())));
-            continue;
-        }
-        for first in named {
-            first.revision = revisions.get(&first.service).copied().or(first.revision);
-        }
-        revisions.insert(name, RevisionId(hash64(&codec::encode(&service.spec))));
-    }
 }
 
 fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>, cache_files: &BTreeSet<String>) {

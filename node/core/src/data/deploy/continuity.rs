@@ -13,12 +13,13 @@ use dunlin_gossip::model::{
     DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec, Slot, VolumeName,
 };
 
-use super::facts::{Cluster, Finding, Kind, Survey};
+use super::facts::{Cluster, Survey};
 use super::holders::holders;
 use super::last_deploy::LastDeploy;
 use super::layout::Stack;
 use super::{Deploy, Note, Obstacle};
 use crate::access::folders::find_written_path;
+use crate::contract::paths::{Finding, Kind};
 use crate::contract::{DeployOptions, Rejection};
 use crate::view::View;
 use crate::view::mounts::{

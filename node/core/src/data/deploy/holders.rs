@@ -6,7 +6,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VolumeName;
 
 use super::Obstacle;
-use super::facts::{Cluster, Finding, Kind, Survey};
+use super::facts::{Cluster, Survey};
+use crate::contract::paths::{Finding, Kind};
 
 /// The nodes that have a volume or path of this name. The deploying node comes first.
 pub(super) fn holders<'a>(name: &VolumeName, cluster: &Cluster, survey: &'a Survey) -> Vec<(NodeId, &'a Finding)> {

@@ -10,9 +10,10 @@
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
 //! changed specifications), `notes`, `journals`, `protection`, `unnamed` and `obstacles` (the messages).
 
-pub(crate) mod apply;
+mod apply;
 mod continuity;
 pub(crate) mod facts;
+mod found_images;
 mod holders;
 pub(crate) mod host_paths;
 pub(crate) mod journals;
@@ -30,6 +31,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+pub use crate::contract::paths::{Finding, Kind, LocalPath, PathUse, SlowFile};
 pub(crate) use continuity::check_rollback;
 use continuity::{Continuity, Verdict};
 use dunlin_gossip::collect::CollectOrdered;
@@ -38,10 +40,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{FileTree, Home, Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
-pub use facts::{
-    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, RenamedMount, Report,
-    SlowFile, Survey, copy_name,
-};
+pub use facts::{Cluster, Container, FoundHome, Inquiry, Occasion, RenamedMount, Report, Survey, copy_name};
+pub use found_images::keep_images;
 pub use notes::{Note, check_home, quoted};
 pub use obstacles::Obstacle;
 pub use paths::SQLITE;

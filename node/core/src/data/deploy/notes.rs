@@ -9,12 +9,13 @@ use core::fmt;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName, VolumeName};
 
-use super::facts::{Cluster, Kind, LocalPath, Report, SlowFile, Survey};
+use super::facts::{Cluster, Report, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
 use super::journals::describe_danger;
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
 use crate::contract::Message;
+use crate::contract::paths::{Kind, LocalPath, SlowFile};
 use crate::text::listed;
 use crate::view::mounts::{binds, is_cache, is_cache_folder, mount_at, shipped_files};
 

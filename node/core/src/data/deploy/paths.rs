@@ -13,11 +13,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_FOLDER;
 use dunlin_gossip::model::{DataOwner, FileTree, VolumeName};
 
-use super::facts::{Cluster, Finding, Kind, LocalPath, Survey};
+use super::facts::{Cluster, Survey};
 use super::holders::{holders, is_missing_somewhere, is_same, refuse_old_copy, sole_holder};
 use super::host_paths::{PathOwner, is_pinned, is_single};
 use super::last_deploy::LastDeploy;
 use super::{Deploy, Obstacle};
+use crate::contract::paths::{Finding, Kind, LocalPath};
 use crate::view::mounts::{binds, is_cache, is_within, list_enclosing};
 
 /// The first bytes of an SQLite database.

@@ -81,7 +81,7 @@ pub(super) fn list_users<'a>(
     cluster: Snapshot<'a>,
     data: &'a MovedData,
 ) -> impl Iterator<Item = (AllocId, &'a OwnAllocation)> {
-    let running = cluster.owned.map.iter().filter(|(_, own)| own.may_run());
+    let running = cluster.owned.iter().filter(|(_, own)| own.may_run());
     running.filter(move |(_, own)| overlaps(data, &own.reach(cluster.view))).map(|(id, own)| (*id, own))
 }
 
@@ -162,8 +162,8 @@ impl Guards {
         effects: &mut FailoverEffects,
     ) {
         let Situation { cluster: Snapshot { me, view, owned, .. }, tenures, now, .. } = situation;
-        self.0.retain(|id, it| owned.map.get(id).is_some_and(|own| own.may_run() && own.attempt == it.attempt));
-        for (id, own) in owned.map.iter().filter(|(_, own)| own.may_run()) {
+        self.0.retain(|id, it| owned.get(id).is_some_and(|own| own.may_run() && own.attempt == it.attempt));
+        for (id, own) in owned.iter().filter(|(_, own)| own.may_run()) {
             let names = own.reach(view);
             let covering = || duties.iter().filter(|(_, duty)| duty.is_guarding() && overlaps(&duty.members, &names));
             let binding = || covering().filter(|(_, duty)| duty.is_binding).filter_map(|(id, _)| tenures.get(id));

@@ -49,7 +49,7 @@ pub(crate) fn choose(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation) ->
 /// The writes that record the names of this node's containers with data.
 pub(crate) fn plan_records(cluster: Snapshot<'_>) -> Batch {
     let mut batch = Batch::new();
-    for (id, own) in cluster.owned.map.iter().filter(|(_, own)| own.may_run() && has_data(cluster, own)) {
+    for (id, own) in cluster.owned.iter().filter(|(_, own)| own.may_run() && has_data(cluster, own)) {
         let register = RecordId::host_name(&own.record.replica);
         let is_due = match read(cluster.gossip.state(), &own.record.replica) {
             None => true,

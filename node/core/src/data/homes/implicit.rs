@@ -75,7 +75,7 @@ fn is_covered(view: &View, owner: &DataOwner) -> bool {
 
 fn find_writer(cluster: Snapshot<'_>, written: &WrittenData) -> Option<ServiceName> {
     match &written.origin {
-        DataOrigin::Owner(_) => Some(cluster.owned.map.get(&written.alloc?)?.record.replica.service.service.clone()),
+        DataOrigin::Owner(_) => Some(cluster.owned.get(&written.alloc?)?.record.replica.service.service.clone()),
         DataOrigin::EarlierCopy(service) => Some(service.service.clone()),
     }
 }
@@ -84,7 +84,7 @@ fn find_writer(cluster: Snapshot<'_>, written: &WrittenData) -> Option<ServiceNa
 /// when it stops. The successor keeps running, and does not return to data that it never had.
 fn has_continued_without(cluster: Snapshot<'_>, written: &WrittenData) -> bool {
     let Snapshot { me, view, .. } = cluster;
-    let writer = written.alloc.and_then(|id| cluster.owned.map.get(&id)).map(|own| &own.record);
+    let writer = written.alloc.and_then(|id| cluster.owned.get(&id)).map(|own| &own.record);
     if writer.is_some_and(|writer| writer.phase.is_live()) {
         return false;
     }
@@ -117,7 +117,7 @@ pub(crate) fn set_superseded(volume: &VolumeName, home: &Home, to: bool) -> Opti
 /// was issued before the home existed, because only the driver can give that start the data.
 pub(crate) fn is_recorded(cluster: Snapshot<'_>, volume: &VolumeName) -> bool {
     let Some(home) = cluster.view.volumes().get(volume) else { return false };
-    let mut own = cluster.owned.map.values().map(|own| &own.record);
+    let mut own = cluster.owned.values().map(|own| &own.record);
     cluster.gossip.state().value(&RecordId::volume(volume)).is_some()
         && !own.any(|alloc| alloc.phase == Phase::Starting && home.stack.as_ref() == Some(&alloc.replica.service.stack))
 }
@@ -126,7 +126,7 @@ pub(crate) fn is_recorded(cluster: Snapshot<'_>, volume: &VolumeName) -> bool {
 /// if nothing changes, or while another allocation competes for the replica.
 pub(crate) fn plan_takeover(cluster: Snapshot<'_>, id: AllocId) -> Option<HomeUpdate> {
     let Snapshot { me, view, .. } = cluster;
-    let own = cluster.owned.map.get(&id)?;
+    let own = cluster.owned.get(&id)?;
     let replica = &own.record.replica;
     let owners = view.owners_of(replica, own.spec()?);
     if owners.is_empty() || !has_started(&own.record) {
@@ -154,10 +154,10 @@ fn latest_here<'a>(cluster: Snapshot<'a>, owner: &DataOwner) -> Option<(&'a Volu
 
 /// True if an allocation must not start, because another one of its replica still runs with the same implicit data.
 pub(crate) fn has_other_writer(cluster: Snapshot<'_>, id: AllocId) -> bool {
-    let Some(own) = cluster.owned.map.get(&id) else { return false };
+    let Some(own) = cluster.owned.get(&id) else { return false };
     let replica = &own.record.replica;
     own.spec().is_some_and(|spec| !cluster.view.owners_of(replica, spec).is_empty())
-        && cluster.owned.map.iter().any(|(other, run)| *other != id && run.is_of(replica) && run.may_run())
+        && cluster.owned.iter().any(|(other, run)| *other != id && run.is_of(replica) && run.may_run())
 }
 
 /// The warning for scaling up a service that is tied to an unnamed volume.

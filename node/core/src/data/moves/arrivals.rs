@@ -56,7 +56,7 @@ impl Arrivals {
                 && self.contains(&first, now)
                 && !cluster.view.is_dependency_met(&service.stack, &Dependency { until, ..dependency.clone() })
         };
-        let starting = cluster.owned.map.values().filter(|other| other.record.phase == Phase::Starting);
+        let starting = cluster.owned.values().filter(|other| other.record.phase == Phase::Starting);
         starting.filter(|other| now < other.start_at + SLOW_START).count() >= MAX_STARTS
             || own.spec().is_some_and(|spec| spec.depends_on.iter().any(is_awaited))
     }
@@ -80,7 +80,7 @@ impl Arrivals {
         }
 
         let mut waiting = Vec::new();
-        for (id, own) in cluster.owned.map.iter().filter(|(_, own)| own.attempt == 0) {
+        for (id, own) in cluster.owned.iter().filter(|(_, own)| own.attempt == 0) {
             let service = &own.record.replica.service;
             let Some(arrived) = self.0.get(service) else { continue };
             let priority = cluster.view.services_of(&service.stack).map(|(_, it)| it.service.spec.priority).max();

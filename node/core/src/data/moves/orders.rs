@@ -15,10 +15,10 @@ use dunlin_gossip::time::Wall;
 
 use crate::contract::{Promotion, Rejection, VolumeRejection};
 use crate::data::homes::{home_of, home_stamp};
+use crate::data::moves::obstacle::find_obstacle;
 use crate::data::moves::{check_members, write_order};
-use crate::forecast::data_move::find_obstacle;
-use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
+use crate::text::home_name;
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::headers::{header_of, is_older};

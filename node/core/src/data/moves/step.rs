@@ -17,12 +17,11 @@ use super::{
     MoveEffects, Mover, Phase, Run, check_members, check_undisputed, is_lost_restore, list_due_stops, write_order,
 };
 use crate::allocation::OwnAllocation;
-use crate::claims::judge::cannot_stay;
 use crate::contract::{DesiredEvent, MoveCommand, MoveFailure, MoveStep, Transfer};
 use crate::data::copies::verdict::should_undo_deletion;
 use crate::data::failover::conditions::find_successor;
+use crate::data::moves::obstacle::find_obstacle;
 use crate::data::standby::Protector;
-use crate::forecast::data_move::find_obstacle;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::moves::{DataSet, Stage, is_restore, roots_of};
@@ -38,7 +37,7 @@ const MAX_ERROR: usize = 1_000;
 
 /// True if a drain, a cordon or a taint keeps a replica off this node, and would not evict it.
 fn is_only_closed(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
-    orders_misfit(spec, cluster.view.orders_of(cluster.me)).is_some() && cannot_stay(cluster, replica, spec).is_none()
+    orders_misfit(spec, cluster.view.orders_of(cluster.me)).is_some() && cluster.cannot_stay(replica, spec).is_none()
 }
 
 /// One update of one move.
@@ -352,7 +351,7 @@ impl Step<'_> {
             let mut mounted = own.spec().into_iter().flat_map(|spec| spec.data(&service.stack));
             services.contains(service) || mounted.any(|name| members.contains_key(&name))
         };
-        let holding = self.cluster.owned.map.iter().filter(|(_, own)| own.record.holds_resources());
+        let holding = self.cluster.owned.iter().filter(|(_, own)| own.record.holds_resources());
         holding.filter(move |(_, own)| uses(own)).map(|(id, own)| (*id, own))
     }
 

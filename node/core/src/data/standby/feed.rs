@@ -21,7 +21,7 @@ use super::shorten;
 use crate::contract::{CopyCommand, FeedOutcome, Preparation, Readiness, Transfer};
 use crate::data::failover::conditions::is_in_force;
 use crate::data::moves::Mover;
-use crate::forecast::data_move::find_obstacle;
+use crate::data::moves::obstacle::find_obstacle;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::View;
@@ -165,7 +165,7 @@ impl Feed {
     /// A feed that continues a record from an earlier agent has the services wait, unless some have kept running.
     pub(super) fn new(cluster: Snapshot<'_>, plan: &Plan, booted: Instant, waits_from: Instant, now: Instant) -> Self {
         let own = cluster.view.data_groups().get(&plan.id).filter(|record| record.home == cluster.me);
-        let mut replicas = cluster.owned.map.values().map(|own| &own.record);
+        let mut replicas = cluster.owned.values().map(|own| &own.record);
         let has_kept_running = replicas.any(|it| it.ready && plan.set.services.contains(&it.replica.service));
         let diverged = own.and_then(|record| match &record.state {
             CopyState::Diverged(name) => Some((name.clone(), *record.members.get(name)?)),

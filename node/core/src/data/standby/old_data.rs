@@ -25,8 +25,8 @@ use super::{CopyEffects, shorten};
 use crate::contract::{Comparison, CopyCommand, OldDataOutcome, OldDataStep, SetAsidePoint, StuckCopy};
 use crate::data::failover::conditions::overlaps;
 use crate::data::homes::{all_homes, batch_of};
-use crate::forecast::misses::home_name;
 use crate::snapshot::{Batch, Snapshot};
+use crate::text::home_name;
 use crate::view::View;
 use crate::view::copies::RENAMED;
 use crate::view::moves::{are_nested, roots_of};
@@ -191,7 +191,7 @@ fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
 
     let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
     let is_used = view.find_live_overlap(old).is_some()
-        || cluster.owned.map.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
+        || cluster.owned.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
     // A note says that the folder may be deleted, and would go along with a copy by hand.
     (!old.is_released && !old.is_overruled && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
 }

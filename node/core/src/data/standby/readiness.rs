@@ -13,7 +13,7 @@ use dunlin_gossip::time::{Duration, Instant};
 
 use super::feed::{MAX_TRIED, SEARCH_PAUSE, SURVEY_PAUSE, Tick};
 use crate::contract::{CopyCommand, Preparation, Readiness};
-use crate::forecast::data_move::find_obstacle;
+use crate::data::moves::obstacle::find_obstacle;
 use crate::view::View;
 use crate::view::processors::{compare_processors, find_foreign_image};
 

@@ -159,7 +159,7 @@ impl Node {
     /// Leaves the cluster once all allocations have ended, or at the deadline.
     pub(crate) fn leave_when_empty(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         let Some(Leaving { why, deadline }) = &self.leaving else { return };
-        let busy = !self.owned.map.is_empty() || !self.startup.is_adopted();
+        let busy = !self.owned.is_empty() || !self.startup.is_adopted();
         if self.left || (busy && now < *deadline) {
             return;
         }

@@ -10,8 +10,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Constraint, HostPathFacts, Service, ServiceName, VolumeName};
 
 use super::{Rules, Treatment};
+use crate::contract::paths::Kind;
 use crate::data::deploy::Obstacle;
-use crate::data::deploy::facts::Kind;
 use crate::data::deploy::holders::sole_holder;
 use crate::data::deploy::host_paths::{PathOwner, find_pin};
 use crate::view::mounts::{binds, is_listed_cache};

@@ -9,7 +9,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{EntryKind, FileTree, VolumeName};
 
 use super::{Rules, SQLITE, Treatment};
-use crate::data::deploy::facts::{Finding, Kind};
+use crate::contract::paths::{Finding, Kind};
 use crate::data::deploy::holders::{is_missing_somewhere, is_same};
 use crate::data::deploy::host_paths::{PathOwner, is_pinned};
 use crate::view::mounts::{binds, is_within};

@@ -340,7 +340,7 @@ fn routed_port_is_probed_at_the_container() {
     service.spec.health = Some(check.clone());
     let mut cluster = cluster_opening(1, 1);
     deploy_and_wait(&mut cluster, service, 1);
-    let own = cluster.hosts[0].node.as_ref().and_then(|node| node.owned.map.values().next()).expect("it runs");
+    let own = cluster.hosts[0].node.as_ref().and_then(|node| node.owned.values().next()).expect("it runs");
     let request = own.probe_request(&check, &cluster.hosts[0].header);
     assert_eq!(Some(request.address), runs(&cluster)[0].network_address.map(IpAddr::V4));
     assert_eq!(request.ports[0].outer, 8080);

@@ -240,7 +240,7 @@ fn unpublished_port_is_probed_at_the_container_and_never_at_its_host() {
     let mut cluster = cluster_opening(1, 1);
     deploy_and_wait(&mut cluster, site("a.io"), 1);
     let host = &mut cluster.hosts[0];
-    let own = host.node.as_mut().and_then(|node| node.owned.map.values_mut().next()).expect("it runs");
+    let mut own = host.node.as_ref().and_then(|node| node.owned.values().next()).expect("it runs").clone();
     let request = own.probe_request(&check, &host.header);
     assert_eq!(Some(request.address), own.record.address.map(IpAddr::V4));
     assert_eq!(request.ports[0].outer, 81);

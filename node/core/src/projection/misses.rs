@@ -6,11 +6,10 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::ServiceSpec;
 use dunlin_placement::{ConstraintSet, Misfit, Room, orders_misfit};
 
-use crate::text::{bytes, cpus, node_name, published_name};
+use crate::text::{bytes, cpus, home_name, node_name};
 use crate::view::View;
 
 /// Counts nodes by the reason why they cannot take a replica.
@@ -124,13 +123,6 @@ pub(crate) fn describe_misfit(misfit: &Misfit, spec: &ServiceSpec, most: &Room) 
 
 fn shortage(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option<String> {
     (need > most).then(|| format!("{what}: asks {}, {} left", text(need), text(most)))
-}
-
-/// Returns the name of a volume's home node. For a removed node, the name comes from the home record.
-pub(crate) fn home_name(view: &View, node: NodeId) -> String {
-    let is_known = published_name(view, node).is_some();
-    let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
-    homes.find_map(|home| home.name.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
 }
 
 /// Describes where a replica's data is, and the state of that node, if the data is why other nodes cannot take the

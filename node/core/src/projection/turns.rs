@@ -19,7 +19,7 @@ use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 
 /// Queues the replicas that keep running until their successor is ready, in rounds for each service.
-pub(super) fn queue_kept<'a>(
+pub(crate) fn queue_kept<'a>(
     kept: &[WaitingReplica<'a>],
     at_a_time: impl Fn(&ServiceKey) -> usize,
     from: impl Fn(&ReplicaKey) -> Option<NodeId>,
@@ -40,7 +40,7 @@ fn of_services<'s, 'a>(slots: &'s [WaitingReplica<'a>]) -> impl Iterator<Item = 
 
 /// Replaces a replica on its current node, if it fits there. A job counts as a new replica, so a cordon or drain of the
 /// node can prevent the replacement.
-pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
+pub(crate) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     ledger: &mut PlanLedger<'a>,
     view: &View,
     nodes: &[Candidate<'_>],
@@ -63,7 +63,7 @@ pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
 
 /// The services whose old replicas stop before the new ones start.
 #[derive(Debug, Default)]
-pub(super) struct StopFirstQueue<'a>(BTreeMap<&'a ServiceKey, Slots<'a>>);
+pub(crate) struct StopFirstQueue<'a>(BTreeMap<&'a ServiceKey, Slots<'a>>);
 
 #[derive(Debug)]
 struct Slots<'a> {
@@ -77,7 +77,7 @@ struct Slots<'a> {
 impl<'a> StopFirstQueue<'a> {
     /// Creates the queue. `old` holds the replicas to update, and `untaken` holds the replicas that already have no
     /// owner.
-    pub(super) fn new(
+    pub(crate) fn new(
         old: &[WaitingReplica<'a>],
         untaken: &'a BTreeMap<ReplicaKey, InForce>,
         at_a_time: impl Fn(&ServiceKey) -> usize,

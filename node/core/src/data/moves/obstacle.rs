@@ -9,9 +9,9 @@ use dunlin_gossip::model::{Home, Mode, ReplicaKey, ServiceKey, Slot};
 use dunlin_placement as placement;
 use dunlin_placement::{Candidate, Room, WaitingReplica};
 
-use super::misses::describe_misfit;
-use super::whatif::predict_moves;
 use crate::data::deploy::host_paths::list_written;
+use crate::projection::misses::describe_misfit;
+use crate::projection::moves::predict_moves;
 use crate::view::View;
 use crate::view::mounts::is_within;
 use crate::view::moves::{DataSet, are_nested};

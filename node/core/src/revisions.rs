@@ -1,0 +1,39 @@
+//! The fields of a specification that exist only to restart its service.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::{RevisionId, Service, ServiceName, ServiceSpec};
+use dunlin_gossip::wire::codec;
+
+/// Updates the revision in each `depends_on` entry with `restart: true`, so that a changed file or image also restarts
+/// the dependent services.
+pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
+    let mut revisions: BTreeMap<ServiceName, RevisionId> = BTreeMap::new();
+    let mut entered = BTreeSet::new();
+    let mut open: Vec<ServiceName> = services.keys().cloned().collect();
+    // Depth first: a service is visited a second time, after all of its dependencies.
+    while let Some(name) = open.pop() {
+        let Some(service) = services.get_mut(&name).filter(|_| !revisions.contains_key(&name)) else { continue };
+        let named = service.spec.depends_on.iter_mut().filter(|first| first.revision.is_some());
+        if entered.insert(name.clone()) {
+            open.extend([name].into_iter().chain(named.map(|first| first.service.clone())));
+            continue;
+        }
+        for first in named {
+            first.revision = revisions.get(&first.service).copied().or(first.revision);
+        }
+        revisions.insert(name, RevisionId(hash64(&codec::encode(&service.spec))));
+    }
+}
+
+/// A specification without the fields that only cause restarts.
+pub(crate) fn without_restarts(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    spec.restarted_ms = 0;
+    for first in &mut spec.depends_on {
+        first.revision = None;
+    }
+    spec
+}
