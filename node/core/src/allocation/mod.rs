@@ -50,6 +50,8 @@ mod stop;
 mod stop_state;
 mod stray;
 mod stuck;
+#[cfg(test)]
+mod tests;
 mod timers;
 mod uptime;
 

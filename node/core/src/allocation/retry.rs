@@ -1,25 +1,36 @@
 //! Handles a failed start: the allocation tries again on this node, or is refused.
 //!
-//! A replica that moves does not come back. So it keeps its claim while the engine restarts, because an upgrade of the
-//! engine would otherwise empty the node.
+//! A replica that moves does not come back. So it keeps its claim while the container engine restarts, because an
+//! upgrade of Docker would otherwise empty the node.
 
 use alloc::string::ToString;
 
 use dunlin_gossip::model::{AllocId, Phase, RefusalReason, ServiceSpec};
-use dunlin_gossip::time::{Duration, Wall};
+use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_placement::HeldPorts;
 
 use super::host_faults::MOVE_AFTER;
 use super::run::shorten;
 use super::state::Trigger;
-use super::{Call, OwnAllocations, Urgency};
+use super::stop_state::StopEvent;
+use super::{Call, OwnAllocation, OwnAllocations, Urgency};
 use crate::contract::{AllocationEvent, StartFailure};
 use crate::host_ports::choose;
 
-/// The pause between start attempts while a replica waits for its engine.
+/// The pause between start attempts while a replica waits for its container engine.
 const RETRY: Duration = Duration::from_secs(1);
 /// The most dynamic ports to retry with.
 const MAX_PORT_TRIES: usize = 16;
+
+impl OwnAllocation {
+    /// Returns to waiting after a failed start. A fence of that start has ended with it.
+    fn retry_start(&mut self, at: Instant) {
+        self.step(Trigger::Restart);
+        self.stop.apply(StopEvent::RunEnded);
+        self.start_at = at;
+        self.resend = None;
+    }
+}
 
 impl OwnAllocations {
     /// Handles the driver's report that a start has failed.
@@ -52,16 +63,15 @@ impl OwnAllocations {
         self.remove(call, id);
     }
 
-    /// Schedules a retry of a start that failed because the engine was unavailable. Returns false if the node should
-    /// give the replica up: the replica has never run here, or has waited long enough.
+    /// Schedules a retry of a start that failed because the container engine was unavailable. Returns false if the
+    /// node should give the replica up: the replica has never run here, or has waited long enough.
     fn wait_for_engine(&mut self, call: &mut Call<'_>, id: AllocId) -> bool {
         let Some(own) = self.map.get_mut(&id).filter(|own| own.record.endpoint.is_some()) else { return false };
         let is_first = own.engine_lost_at.is_none();
-        if call.now.since(*own.engine_lost_at.get_or_insert(call.now)) >= MOVE_AFTER || !own.step(Trigger::Restart) {
+        if call.now.since(*own.engine_lost_at.get_or_insert(call.now)) >= MOVE_AFTER {
             return false;
         }
-        own.start_at = call.now + RETRY;
-        own.resend = None;
+        own.retry_start(call.now + RETRY);
         if is_first {
             let event = AllocationEvent::EngineLost { patience: MOVE_AFTER };
             own.record.detail = event.to_string();
@@ -74,9 +84,7 @@ impl OwnAllocations {
     /// Schedules a retry of a failed start, if peers do not know yet that the replica has data here.
     fn wait_for_disk(&mut self, call: &mut Call<'_>, id: AllocId) -> bool {
         let Some(own) = self.map.get_mut(&id).filter(|own| own.has_unpublished_home(call)) else { return false };
-        own.step(Trigger::Restart);
-        own.start_at = call.now + MOVE_AFTER;
-        own.resend = None;
+        own.retry_start(call.now + MOVE_AFTER);
         self.publish(call, id, Urgency::Soon);
         true
     }
@@ -97,12 +105,8 @@ impl OwnAllocations {
             return false;
         };
         let Some(own) = self.map.get_mut(&id) else { return false };
-        if !own.step(Trigger::Restart) {
-            return false;
-        }
         own.record.ports = ports;
-        own.start_at = call.now;
-        own.resend = None;
+        own.retry_start(call.now);
         self.publish(call, id, Urgency::Now);
         true
     }

@@ -100,14 +100,20 @@ impl OwnAllocations {
 
         own.started = now;
         own.start_job_timer(now, Duration::ZERO);
-        own.resend = None;
-        own.resends = 0;
-        if own.engine_lost_at.take().is_some() {
-            own.record.detail = ENGINE_WAS_AWAY.to_string();
-        }
+        let has_waited_for_engine = own.engine_lost_at.take().is_some();
         own.set_endpoint(instance, &call.config.header, now);
         own.end_pull();
         own.begin_first_start(call.view, id, wall);
+        // A fence came too late to prevent the start. The run must not become ready, and its stop is still repeated.
+        if own.stop.is_interrupted() {
+            return self.publish(call, id, Urgency::Now);
+        }
+
+        own.resend = None;
+        own.resends = 0;
+        if has_waited_for_engine {
+            own.record.detail = ENGINE_WAS_AWAY.to_string();
+        }
         own.begin_new_checks(now);
 
         let is_urgent = !own.has_own_check() || own.record.first_start.is_some();

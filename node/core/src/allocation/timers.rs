@@ -61,7 +61,7 @@ impl OwnAllocations {
     fn resend(&mut self, call: &mut Call<'_>, id: AllocId, wall: Wall) {
         let Some(own) = self.map.get_mut(&id) else { return };
         own.resends = own.resends.saturating_add(1);
-        if own.record.phase != Phase::Starting {
+        if own.record.phase != Phase::Starting || own.stop.is_interrupted() {
             self.repeat_stop(call, id, wall);
         } else if own.resends < MAX_RESENDS {
             self.send_start(call, id);
