@@ -2,11 +2,25 @@
 //!
 //! The code that decides such a step has its own conditions. Just before the step, an assertion states the safe state
 //! in other terms, so it fails only if dunlin has a bug. A build with debug assertions then panics, which stops the
-//! test. A release build gets a [`Violation`]: the caller skips the step, and reports the cause.
+//! test. A release build gets a [`Violation`]: the caller skips the step, and the shell's [reporter](set_reporter)
+//! logs the cause.
 
+use alloc::boxed::Box;
 use core::fmt;
 
+use once_cell::race::OnceBox;
+
 use crate::canary::{Bug, planted};
+
+static REPORTER: OnceBox<fn(Violation)> = OnceBox::new();
+
+/// Sets the function that gets each violation in this process. Later calls have no effect.
+///
+/// Many steps have no output for a refusal: a start just waits, and a lease just expires. So the report takes this way
+/// past the outputs of the core. No decision depends on it.
+pub fn set_reporter(report: fn(Violation)) {
+    REPORTER.get_or_init(|| Box::new(report));
+}
 
 /// An invariant of a page in `docs/src/design`. Search for its name to find its assertions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,6 +64,9 @@ impl Invariant {
             return Ok(());
         }
         let violation = Violation { invariant: self, fact };
+        if let Some(report) = REPORTER.get() {
+            report(violation);
+        }
         if cfg!(debug_assertions) {
             panic!("{violation}");
         }
@@ -71,3 +88,22 @@ impl fmt::Display for Violation {
 }
 
 impl core::error::Error for Violation {}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+
+    #[test]
+    fn only_a_false_fact_is_reported_and_stops_the_step() {
+        static REPORTED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+        set_reporter(|violation| REPORTED.lock().expect("no panic").push(violation.fact));
+
+        assert_eq!(Invariant::OneWriter.check(true, "a true fact"), Ok(()));
+        let outcome = std::panic::catch_unwind(|| Invariant::OneWriter.check(false, "a false fact"));
+        assert_eq!(outcome.is_err(), cfg!(debug_assertions));
+        assert!(!matches!(outcome, Ok(Ok(()))));
+        assert_eq!(*REPORTED.lock().expect("no panic"), ["a false fact"]);
+    }
+}

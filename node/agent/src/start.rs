@@ -9,6 +9,7 @@ use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_core::Node;
@@ -19,6 +20,7 @@ use dunlin_drivers::{Drivers, DriversConfig};
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
+use dunlin_gossip::invariant::{self, Violation};
 use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
@@ -84,6 +86,7 @@ const MAX_LEFT_OUT: usize = 64;
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
     dns::handover::inherit();
+    invariant::set_reporter(log_violation);
     let mut lock = Some(DataLock::take(&settings.data_dir)?);
     turned_away::refuse_start(&settings.data_dir)?;
     dunlin_host::open_files::raise();
@@ -93,6 +96,16 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
         turned_away::turn_away_if_duplicate(&settings, error);
     }
     ended
+}
+
+/// Logs a broken invariant. The refused step is tried again and again, so each is logged only once.
+fn log_violation(violation: Violation) {
+    static LOGGED: Mutex<Vec<Violation>> = Mutex::new(Vec::new());
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !logged.contains(&violation) {
+        logged.push(violation);
+        tracing::error!("refuses a step; {violation}");
+    }
 }
 
 /// Runs one boot after another, until a boot stops or fails.

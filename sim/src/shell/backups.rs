@@ -137,7 +137,8 @@ impl World {
                 let stored = bucket.read();
                 let expired = stored.catalog.list_expired(&run.summary.cluster, KEEP, wall);
                 let live = run.sources.groups.keys().copied().collect();
-                run.stage = Stage::Deleting(plan_deletions(stored, &expired, &live, false).into());
+                // The agent deletes nothing after a refusal either.
+                run.stage = Stage::Deleting(plan_deletions(stored, &expired, &live, false).unwrap_or_default().into());
             }
             (Stage::Deleting(plan), _) => match plan.pop_front() {
                 Some(deletion) => bucket.delete(deletion),

@@ -173,7 +173,7 @@ impl Backups {
                 points.insert(group, target.list_points(group, &kept.remove(&group).unwrap_or_default())?);
             }
 
-            for deletion in plan_deletions(Stored { catalog, points }, &ids, &live, sweeps) {
+            for deletion in plan_deletions(Stored { catalog, points }, &ids, &live, sweeps)? {
                 tracing::info!(?deletion, "deletes at a backup's target");
                 match deletion {
                     Deletion::Backups(ids) => target.remove_backups(&ids)?,

@@ -33,13 +33,20 @@ pub struct Stored {
 
 /// Plans to delete the backups `ids`, and then the points that no backup names. Unless it `sweeps`, a group in `live`
 /// keeps the packs with which its interrupted upload can go on.
-#[must_use]
-pub fn plan_deletions(stored: Stored, ids: &[String], live: &BTreeSet<GroupId>, sweeps: bool) -> Vec<Deletion> {
+///
+/// # Errors
+/// The plan would break a backup, which is a bug.
+pub fn plan_deletions(
+    stored: Stored,
+    ids: &[String],
+    live: &BTreeSet<GroupId>,
+    sweeps: bool,
+) -> Result<Vec<Deletion>, Violation> {
     let Stored { catalog, points } = stored;
     let mut plan = Vec::from_iter((sweeps || !ids.is_empty()).then(|| Deletion::Backups(ids.to_vec())));
     // A backup that cannot be read may name any point.
     if catalog.unreadable.iter().any(|id| !ids.contains(id)) {
-        return plan;
+        return Ok(plan);
     }
 
     let since = catalog.known_since();
@@ -67,7 +74,8 @@ pub fn plan_deletions(stored: Stored, ids: &[String], live: &BTreeSet<GroupId>, 
     if planted(Bug::PointsGoBeforeBackup) {
         plan.reverse();
     }
-    if check_plan(&catalog, &plan).is_ok() { plan } else { Vec::new() }
+    check_plan(&catalog, &plan)?;
+    Ok(plan)
 }
 
 /// Asserts that each backup has its points, wherever the plan is interrupted.
@@ -113,13 +121,16 @@ mod tests {
     #[test]
     fn point_stays_if_it_is_named_foreign_or_older_than_all_known_backups() {
         let stored = store(&[own("named", 100), own("old", 99), own("unused", 100), ("restic", StoredPoint::Other)]);
-        assert_eq!(plan_deletions(stored, &[], &[].into(), false), [Deletion::Points(GROUP, vec!["unused".into()])]);
+        assert_eq!(
+            plan_deletions(stored, &[], &[].into(), false).expect("a plan"),
+            [Deletion::Points(GROUP, vec!["unused".into()])]
+        );
     }
 
     #[test]
     fn repository_goes_after_its_last_backup() {
         let ids = vec!["backup".to_owned()];
-        let plan = plan_deletions(store(&[own("named", 100)]), &ids, &[].into(), false);
+        let plan = plan_deletions(store(&[own("named", 100)]), &ids, &[].into(), false).expect("a plan");
         assert_eq!(plan, [Deletion::Backups(ids), Deletion::Repository(GROUP)]);
     }
 
@@ -136,7 +147,7 @@ mod tests {
         let mut damaged = store(&[own("named", 100), own("unused", 100)]);
         damaged.catalog.unreadable.push("damaged".into());
         for stored in [damaged, store(&[own("unused", 100)])] {
-            assert_eq!(plan_deletions(stored, &[], &[].into(), false), []);
+            assert_eq!(plan_deletions(stored, &[], &[].into(), false).expect("a plan"), []);
         }
     }
 }
