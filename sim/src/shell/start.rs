@@ -5,7 +5,6 @@
 //! each agent starts and probes its replicas in isolation until it reports them ready. Only gossip is skipped. All
 //! hosts share one copy of the result.
 
-use dunlin_core::view::next_epoch;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use dunlin_core::contract::{
 };
 use dunlin_core::host_ports::choose;
 use dunlin_core::view::InForce;
+use dunlin_core::view::next_epoch;
 use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;

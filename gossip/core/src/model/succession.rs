@@ -17,8 +17,9 @@ pub struct Term {
     pub revision: u32,
 }
 
-/// The failover of one group. Only the holder of the group's lease writes it. Among concurrent values, the greatest
-/// counts. A value is *chosen* once a majority of the voters has it on disk, while its writer still holds the lease.
+/// The failover of one group. Only the holder of the group's lease writes it, or a standby that gives up its right.
+/// Among concurrent values, the greatest counts. A value is *chosen* once a majority of the voters has it on disk,
+/// while its writer still holds the lease.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Succession {
     /// The order of this value.

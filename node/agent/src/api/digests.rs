@@ -1,11 +1,11 @@
 //! Asks engines for the digests that a deploy needs. [`dunlin_core::images`] decides what to ask and what answers mean.
 
-use dunlin_core::data::deploy::keep_images;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_core::contract::Rejection;
 use dunlin_core::data::deploy::Decided;
+use dunlin_core::data::deploy::keep_images;
 use dunlin_core::images::found::{self, Followers};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::{check_reference, name_to_choose_from};

@@ -34,7 +34,7 @@ pub(super) enum AddressState {
 
 /// Why a run has to restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stale {
+pub(super) enum Stale {
     /// The run may not be listening at the node's address.
     Moved,
     /// The run listens on all addresses, which the node no longer allows.
@@ -54,7 +54,7 @@ impl OwnAllocation {
     }
 
     /// Marks an adopted run as not ready if it started while the node had another address.
-    pub(crate) fn note_address_change(&mut self, header: &NodeHeader) {
+    pub(super) fn note_address_change(&mut self, header: &NodeHeader) {
         self.is_adopted = true;
         let has_moved = self.record.endpoint.as_ref().is_some_and(|endpoint| endpoint.node != header.service_address);
         if has_moved && self.bound_ports().next().is_some() {
@@ -115,7 +115,7 @@ impl OwnAllocation {
         (ports, usual)
     }
 
-    pub(crate) fn has_ports_to_check(&self) -> bool {
+    pub(super) fn has_ports_to_check(&self) -> bool {
         self.reachable_ports().next().is_some() || self.spec().is_some_and(|spec| !spec.cluster_ports.is_empty())
     }
 
@@ -129,7 +129,7 @@ impl OwnAllocation {
         spec.each_cluster_port().any(|(port, ..)| bindings.iter().all(|at| at.port() != port.number))
     }
 
-    pub(crate) fn find_stale(
+    pub(super) fn find_stale(
         &self,
         id: AllocId,
         spec: &ServiceSpec,

@@ -88,8 +88,8 @@ impl OwnAllocations {
     }
 
     /// Resumes the checks of an adopted allocation whose revision became known only after the sync. That happens when a
-    /// halted wave is deployed to all nodes. Without its checks, the allocation would never become ready. Returns true if
-    /// it was such an allocation.
+    /// halted wave is deployed to all nodes. Without its checks, the allocation would never become ready. Returns true
+    /// if it was such an allocation.
     pub(crate) fn resume_unknown(&mut self, call: &mut Call<'_>, id: AllocId) -> bool {
         let is_known_now = self.map.get(&id).is_some_and(|own| {
             own.service.is_none()

@@ -1,8 +1,11 @@
 //! The input and the effects of one call into [`OwnAllocations`](super::OwnAllocations).
 //!
-//! The view follows an allocation only when the engine carries out the effects. So a call never reads back from the view
-//! what it has changed itself. If it has more to do that depends on those effects, it asks for another call, as with
-//! [`Effect::TryStart`] and [`Effect::GiveUp`].
+//! The view follows an allocation only when the engine carries out the effects. That gives a call two rules:
+//!
+//! - It never reads back from the view what it has changed itself. A step that has to do so is an effect, such as
+//!   [`Effect::TryStart`].
+//! - It removes at most one allocation, because the handler of [`Effect::Removed`] expects the view to have caught up.
+//!   A call that gives several up uses [`Effect::GiveUp`].
 
 use alloc::boxed::Box;
 use alloc::string::String;

@@ -25,7 +25,7 @@ pub(crate) const ENGINE_WAS_AWAY: &str = "the container engine was away";
 
 impl OwnAllocation {
     /// Why the current run ended. If this node stopped the run as unhealthy, the text says so instead of the signal.
-    pub(crate) fn describe_end(&self, exit: Exit) -> String {
+    pub(super) fn describe_end(&self, exit: Exit) -> String {
         if self.stop.cause() == Some(Cause::Unhealthy) && self.job_timer != JobTimer::Expired {
             return format!("stopped by dunlin: {}", self.record.detail);
         }
@@ -40,7 +40,7 @@ impl OwnAllocation {
     }
 
     /// Keeps the end of the current run in the record, where every node finds it.
-    pub(crate) fn record_exit(&mut self, exit: Exit, detail: String, at: Wall) {
+    pub(super) fn record_exit(&mut self, exit: Exit, detail: String, at: Wall) {
         let kind = if exit == Exit::Lost || self.has_ended_unobserved {
             ExitKind::Unobserved
         } else if exit.is_success() {

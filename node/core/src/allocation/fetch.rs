@@ -53,12 +53,6 @@ impl OwnAllocation {
         self.fetch.as_ref().is_some_and(|fetch| !fetch.is_here)
     }
 
-    /// Records that the allocation no longer waits for a pull.
-    pub(crate) fn end_pull(&mut self) {
-        self.pull_reports = None;
-        self.record.pull = None;
-    }
-
     /// When the state of the fetch expires.
     pub(super) fn fetch_due(&self) -> Option<Instant> {
         self.fetch.as_ref().and_then(|fetch| fetch.until)

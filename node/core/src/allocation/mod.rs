@@ -6,26 +6,27 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `state`, `stop_state` | Define the phases of an allocation, and the ways in which a run stops. |
+//! | `state`, `stop_state`, `run` | Define the phases of an allocation, and the ways in which a run stops. |
 //! | `start`, `retry`, `adopt`, `relief` | Start a run, or take one over. |
 //! | `stop`, `linger`, `stuck`, `stray`, `shed` | Stop a run. |
 //! | `exit`, `restart`, `ending`, `job` | Decide what follows the end of a run. |
-//! | `checks`, `check_results`, `probe`, `uptime`, `first_start`, `pause` | Decide whether a run is ready. |
+//! | `checks`, `health`, `probe`, `uptime`, `first_start`, `pause` | Decide whether a run is ready. |
 //! | `address`, `routing`, `port_scan`, `peers`, `env` | Connect a run. |
 //! | `fetch`, `pull`, `learn`, `host_faults` | Follow its image, its usage and its host. |
 //! | `publish`, `refusals` | Write the records. |
+//! | `past` | Remembers the allocations that have ended. |
 //! | `timers` | Runs the timers of all of these. |
 
 mod address;
 mod adopt;
 mod call;
-mod check_results;
 mod checks;
 pub(crate) mod ending;
 pub(crate) mod env;
 mod exit;
 mod fetch;
 pub(crate) mod first_start;
+mod health;
 pub(crate) mod host_faults;
 mod job;
 pub(crate) mod learn;
@@ -92,7 +93,7 @@ use uptime::Uptime;
 use crate::view::{View, held};
 
 /// Changes that are not urgent are published together after this delay.
-pub(crate) const LAZY_DELAY: Duration = Duration::from_secs(1);
+const LAZY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a claim, or its final exit, has reached the disk. A workload starts only once its claim is durable. The
 /// driver keeps a workload's exit status until the exit is durable.
@@ -112,7 +113,7 @@ pub(crate) struct OwnAllocation {
     pub(crate) record: Allocation,
     /// Its service. None if the allocation was adopted and this node no longer knows its revision.
     pub(crate) service: Option<Arc<Service>>,
-    pub(crate) durability: Durability,
+    durability: Durability,
     /// The allocations that must be gone before this one starts: those that it replaces or preempts.
     pub(crate) after: BTreeSet<AllocId>,
     /// The claim that this allocation takes over. It does not yield to that claim until it has been ready itself.
@@ -125,7 +126,7 @@ pub(crate) struct OwnAllocation {
     /// True if this run has passed its health check, or has none.
     well: bool,
     /// When this agent first saw it ready.
-    pub(crate) ready_at: Option<Instant>,
+    ready_at: Option<Instant>,
     /// True if the replica was ready at this revision, on any node, before this agent claimed or adopted it.
     pub(crate) was_ready: bool,
     restarts: Restarts,
@@ -155,8 +156,8 @@ pub(crate) struct OwnAllocation {
     /// When a start first failed because the container engine was unavailable. Reset when a run begins.
     engine_lost_at: Option<Instant>,
     /// When to repeat an unanswered command.
-    pub(crate) resend: Option<Instant>,
-    pub(crate) resends: u32,
+    resend: Option<Instant>,
+    resends: u32,
     /// The image that must arrive before this allocation is replaced by the next revision.
     fetch: Option<Box<Fetch>>,
     /// True while its guard keeps it frozen for the sake of its data.
@@ -261,12 +262,12 @@ impl OwnAllocation {
     }
 
     /// True if it starts with data. Such a container keeps its host name, also for an unnamed volume.
-    pub(crate) fn has_had_data(&self) -> bool {
+    fn has_had_data(&self) -> bool {
         self.record.host_name.is_some()
     }
 
     /// When an unhealthy run is restarted. A first start never is: the next would take half-made data for complete.
-    pub(crate) fn restart_due(&self) -> Option<Instant> {
+    fn restart_due(&self) -> Option<Instant> {
         if self.stop.is_interrupted() || self.record.is_in_first_start() {
             return None;
         }
@@ -318,7 +319,8 @@ pub(crate) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant
 pub(crate) struct OwnAllocations {
     map: BTreeMap<AllocId, OwnAllocation>,
     refusals: BTreeMap<ReplicaKey, Refusal>,
-    /// The next batch. A later write to a register replaces an earlier one.
+    /// The next batch of own records, which also carries the header, verdicts and votes. A later write to a register
+    /// replaces an earlier one.
     staged: BTreeMap<RecordId, Option<Vec<u8>>>,
     /// When to check that this node's records still match its allocations.
     record_check_at: Option<Instant>,
@@ -369,7 +371,7 @@ impl OwnAllocations {
     }
 
     /// True if no running allocation holds the ports or devices that this claim needs.
-    pub(crate) fn has_free_ports_and_devices(&self, id: AllocId) -> bool {
+    fn has_free_ports_and_devices(&self, id: AllocId) -> bool {
         let Some(own) = self.map.get(&id).filter(|_| !planted(Bug::ReplacedForgotten)) else { return true };
         let running = || self.map.iter().filter(|(other, own)| **other != id && own.may_run()).map(|(_, own)| own);
         let devices =

@@ -82,7 +82,7 @@ impl OwnAllocations {
     }
 
     /// Selects the runs that an allocation joins if it starts now. None while one of its peers cannot be joined.
-    pub(crate) fn select_peers(&self, own: &OwnAllocation) -> Option<Joined> {
+    pub(super) fn select_peers(&self, own: &OwnAllocation) -> Option<Joined> {
         let select = |(peer, _): (&ServiceName, SharedPart)| {
             let uses = || own.peers().filter(|(name, _)| *name == peer).map(|(_, shared)| shared);
             let usable = self.of_peer(own, peer).filter(|(_, other)| uses().all(|shared| other.offers(shared)));

@@ -1,7 +1,7 @@
-//! Publishes this node's allocations, in one batch per call with its other own records.
+//! Publishes this node's allocations, in one batch with its other own records.
 //!
-//! The local view changes at once. The record is published in the same call if other nodes must act on it, and within a
-//! second if it is only informational.
+//! The local view gets each change as an effect. The record is published with the next batch if other nodes must act on
+//! it, and within a second if it is only informational.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -23,7 +23,7 @@ const OWN_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// When a changed record is published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Urgency {
-    /// In this call.
+    /// With the next batch.
     Now,
     /// Within [`LAZY_DELAY`].
     Soon,
@@ -89,8 +89,8 @@ impl OwnAllocations {
         durable
     }
 
-    /// Starts a claim that is on disk now, or lets the driver clear an exit that is. If an exit were cleared earlier, the
-    /// next agent would start the workload again.
+    /// Starts a claim that is on disk now, or lets the driver clear an exit that is. If an exit were cleared earlier,
+    /// the next agent would start the workload again.
     pub(crate) fn on_durable(&self, call: &mut Call<'_>, id: AllocId) {
         if self.map.get(&id).is_some_and(|own| !own.record.holds_resources()) {
             call.command(DriverCommand::Clear { alloc: id });

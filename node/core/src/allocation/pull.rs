@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use dunlin_gossip::model::{AllocId, ImagePull, Phase};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::{Call, OwnAllocations, Urgency};
+use super::{Call, OwnAllocation, OwnAllocations, Urgency};
 
 /// The shortest time between two records that differ only in their bytes.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,6 +20,14 @@ pub(super) struct PullReports {
     published_at: Instant,
     /// When the pull counts as over without another report.
     pub(super) expires: Instant,
+}
+
+impl OwnAllocation {
+    /// Records that the allocation no longer waits for a pull.
+    pub(super) fn end_pull(&mut self) {
+        self.pull_reports = None;
+        self.record.pull = None;
+    }
 }
 
 impl OwnAllocations {

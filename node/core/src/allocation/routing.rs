@@ -1,4 +1,4 @@
-//! Decides before each start which ports of an allocation the firewall routes, and which the engine binds.
+//! Decides before each start which ports of an allocation the firewall routes, and which Docker binds.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use crate::contract::RoutedPort;
 
 impl OwnAllocation {
     /// The host ports that both allocations hold.
-    pub(crate) fn common_ports<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Port> + 'a {
+    pub(super) fn common_ports<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Port> + 'a {
         let common = host_ports(&self.record).filter(|port| host_ports(&other.record).any(|held| held == *port));
         common.map(|(protocol, number)| Port { protocol, number })
     }
@@ -21,14 +21,14 @@ impl OwnAllocation {
     }
 
     /// True if this allocation cannot start while the other one runs.
-    pub(crate) fn needs_port_of(&self, other: &Self) -> bool {
+    pub(super) fn needs_port_of(&self, other: &Self) -> bool {
         self.common_ports(other).any(|port| !self.is_sibling_of(other) || !self.record.routed.contains(&port))
     }
 }
 
 impl OwnAllocations {
     /// The other allocations of the same service that may be running.
-    pub(crate) fn running_siblings<'a>(
+    pub(super) fn running_siblings<'a>(
         &'a self,
         id: AllocId,
         own: &'a OwnAllocation,

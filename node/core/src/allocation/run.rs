@@ -17,7 +17,7 @@ const MAX_DETAIL: usize = 200;
 
 impl OwnAllocation {
     /// Applies a trigger. Returns false if the table gives no next phase for it.
-    pub(crate) fn step(&mut self, trigger: Trigger) -> bool {
+    pub(super) fn step(&mut self, trigger: Trigger) -> bool {
         match next(self.record.phase, trigger) {
             Next::Phase(phase) => {
                 self.record.phase = phase;
@@ -27,7 +27,7 @@ impl OwnAllocation {
         }
     }
 
-    pub(crate) fn mark_ready(&mut self, now: Instant) {
+    pub(super) fn mark_ready(&mut self, now: Instant) {
         self.ready_at.get_or_insert(now);
         self.record.ready = self.address == AddressState::Usable;
         self.record.ready_once = true;
@@ -42,7 +42,7 @@ impl OwnAllocation {
     }
 
     /// Resets the state of a run that has ended.
-    pub(crate) fn reset_run(&mut self, detail: String) {
+    pub(super) fn reset_run(&mut self, detail: String) {
         self.record.ready = false;
         self.record.detail = detail;
         self.health = None;

@@ -21,7 +21,8 @@ impl OwnAllocation {
 }
 
 impl OwnAllocations {
-    /// Chooses the routed ports of an allocation that is due to start. False if it had to be given up instead.
+    /// Chooses the routed ports of an allocation that is due to start. False if it had to be given up instead, because
+    /// its revision is unknown or another replica has its port.
     pub(crate) fn prepare_start(&mut self, call: &mut Call<'_>, id: AllocId) -> bool {
         if self.map.get(&id).is_some_and(|own| own.service.is_none()) {
             self.give_up(call, id, "its revision is not known here any more");

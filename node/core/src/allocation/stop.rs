@@ -145,21 +145,21 @@ impl OwnAllocations {
         let is_more_urgent = is_overtaken && own.stop.grace() != Grace::Zero;
         if is_new {
             own.stop.apply(StopEvent::Interrupt(Cause::Fenced));
-        }
-        if is_more_urgent {
-            own.stop.apply(StopEvent::Overtake);
-        }
-
-        if is_new {
             own.resends = 0;
             own.record.ready = false;
             own.record.detail = AllocationEvent::Fenced.to_string();
             call.report(&own.record.replica, AllocationEvent::Fenced);
+        } else if !is_more_urgent {
+            return;
+        }
+        if is_overtaken {
+            own.stop.apply(StopEvent::Overtake);
+        }
+
+        if is_new {
             self.publish(call, id, Urgency::Now);
         }
-        if is_new || is_more_urgent {
-            self.send_stop(call, id);
-        }
+        self.send_stop(call, id);
     }
 
     /// Stops an allocation whose lease is about to expire. It cannot wait for cached DNS answers any longer.

@@ -1,4 +1,5 @@
-//! Whether, why and how this node is stopping the run of an allocation. Only [`StopState::next`] defines the transitions.
+//! Whether, why and how this node is stopping the run of an allocation. Only [`StopState::next`] defines the
+//! transitions.
 //!
 //! A pause is no such state: the guard pauses a container by itself, and a paused run can be stopped in every way.
 
@@ -20,12 +21,14 @@ pub(crate) enum Cause {
 pub(crate) enum Grace {
     /// The grace period of its service.
     Full,
-    /// A second at most: it lost its claim right after its start, and has nothing to save.
+    /// A second, unless an operator's stop says otherwise. It lost its claim right after its start, with nothing to
+    /// save.
     Short,
     /// It is killed, because another node holds its lease or uses its data.
     Zero,
 }
 
+/// The stop of the current run. To find out whether the allocation is given up, test for the phase `Stopping`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StopState {
     /// This node is not stopping the run.

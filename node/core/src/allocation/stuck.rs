@@ -20,7 +20,7 @@ impl OwnAllocation {
     }
 
     /// True if another run of its replica may start on another node while this one continues.
-    pub(crate) fn may_be_abandoned(&self) -> bool {
+    pub(super) fn may_be_abandoned(&self) -> bool {
         self.is_movable() && !self.is_leased()
     }
 }

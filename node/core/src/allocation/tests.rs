@@ -65,7 +65,7 @@ impl Restarting {
     /// Runs the timers after the driver has been silent for longer than any command may take.
     fn wait_in_vain(&mut self) -> Vec<Effect> {
         let id = self.id;
-        self.now = self.now + Duration::from_secs(60);
+        self.now += Duration::from_secs(60);
         self.call(|owned, call| owned.supervise(call, id, WALL))
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the timers of allocations. The engine calls the two halves for each allocation that is due, and tries to start it
-//! in between.
+//! Runs the timers of allocations. For each one that is due, the engine calls `end_waits`, tries to start it, and calls
+//! `supervise`.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;

@@ -2,7 +2,6 @@
 //!
 //! A plan uses the replicated view. Admission makes the final decision from this node's actual allocations.
 
-use crate::view::next_epoch;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -22,6 +21,7 @@ use crate::poison;
 use crate::rollout::failure;
 use crate::snapshot::Snapshot;
 use crate::view::mounts::keeps_data;
+use crate::view::next_epoch;
 use crate::view::{InForce, held, offered};
 
 /// A claim that this node wants to make.

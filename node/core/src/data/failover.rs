@@ -12,7 +12,7 @@
 //! 5. The home starts or thaws a container only once its own value is chosen under its present lease
 //!    ([`Failover::allows_start`]). It has to read a majority to write that value, and so it finds `Taken`.
 //!
-//! `invariants` asserts these steps.
+//! `invariants` asserts the writes of the record, the deadlines and the starts.
 
 pub(crate) mod conditions;
 mod departure;

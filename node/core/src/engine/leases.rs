@@ -52,7 +52,7 @@ impl Node {
         if !self.startup.is_adopted() || self.left {
             return;
         }
-        // The end of the full copy triggers another check of the voters.
+        // A check of the voters is dropped until this node has copied the state. The end of the copy triggers another.
         let may_propose = !self.failed && self.leaving.is_none() && self.startup.may_claim(now);
         self.call_leases(now, wall, out, |leases, call| leases.maintain_voters(call, may_propose));
         self.call_leases(now, wall, out, Leases::update_epochs);

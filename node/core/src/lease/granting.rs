@@ -58,9 +58,9 @@ impl Leases {
 
     /// Checks that this node may vote under a version of the list.
     ///
-    /// Only the majorities of one list are sure to share a voter. So a voter refuses each list but its newest, and votes
-    /// under that one only once it is on disk: after a power cut, it would otherwise go back to the list before. After
-    /// a reset of the voters, it also waits until the grants of the lost voters have expired.
+    /// Only the majorities of one list are sure to share a voter. So a voter refuses each list but its newest, and
+    /// votes under that one only once it is on disk: after a power cut, it would otherwise go back to the list before.
+    /// After a reset of the voters, it also waits until the grants of the lost voters have expired.
     pub(super) fn check_may_vote(&self, call: &Call<'_>, version: u64) -> Result<(), RefuseReason> {
         let is_newest = version == self.list.version && version == self.on_disk;
         if !is_newest || !self.list.voters.contains(&self.me) || call.has_failed {

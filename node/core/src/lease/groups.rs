@@ -122,8 +122,8 @@ impl Leases {
         }
     }
 
-    /// Gives a tenure an epoch above that of the record and above all that the voters have reported. Its values then win
-    /// over those of every earlier holder.
+    /// Gives a tenure an epoch above that of the record and above all that the voters have reported. Its values then
+    /// win over those of every earlier holder.
     fn choose_epoch(&mut self, call: &Call<'_>, group: GroupId) {
         let Some(tenure) = self.tenures.get_mut(&group) else { return };
         let earlier = tenure.earlier_epoch().max(term_of(call.cluster.view, group).epoch);

@@ -3,7 +3,7 @@
 //! A node claims and starts such a replica only while it holds unexpired grants from a majority of the voters. The
 //! keeper kills the workload when the lease expires, even if the agent is dead.
 //!
-//! `Leases` has the state, and changes nothing else. Its methods read a `Call` and add their effects to it.
+//! `Leases` changes only its own state. Its methods read a `Call` and add their effects to it.
 //! `engine/leases.rs` carries those out.
 //!
 //! | module | job |

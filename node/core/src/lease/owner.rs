@@ -113,6 +113,7 @@ impl Leases {
         self.replicas.iter().find(|(_, lease)| lease.key == key).map(|(replica, _)| replica.clone())
     }
 
+    /// Counts a promise, and requests the grant once a majority has promised.
     pub(super) fn on_promise(&mut self, call: &Call<'_>, from: NodeId, key: Key, ballot: Ballot, bound: u64) {
         let Some((replica, lease)) = self.replicas.iter_mut().find(|(_, lease)| lease.key == key) else { return };
         let epoch = wanted_epoch(call, replica);
@@ -121,6 +122,8 @@ impl Leases {
         }
     }
 
+    /// Counts a grant. Once a majority has extended the lease, running allocations get the new deadline, and waiting
+    /// ones may start.
     pub(super) fn on_accept(&mut self, call: &mut Call<'_>, from: NodeId, key: Key, ballot: Ballot) {
         let Some((replica, lease)) = self.replicas.iter_mut().find(|(_, lease)| lease.key == key) else { return };
         let was_held = lease.is_held(call.now);
@@ -139,6 +142,7 @@ impl Leases {
         call.effects.extend(own.iter().map(|(id, _)| Effect::Granted { alloc: *id, old_bound, was_held }));
     }
 
+    /// Handles a refusal. One that names another holder may prove the lease lost, or make this node ask that holder.
     pub(super) fn on_refuse(&mut self, call: &mut Call<'_>, from: NodeId, key: Key, ballot: Ballot, why: RefuseReason) {
         if let RefuseReason::Ballot(number) = why {
             self.raise_ballot(number);
@@ -147,8 +151,8 @@ impl Leases {
         lease.refused = Some(why);
         let RefuseReason::Held(owner) = why else { return };
 
-        // This node's clock stood still, so the keeper's deadline is too late.
         if lease.on_held_by(from, ballot, owner, call.now) && !planted(Bug::LossUnheeded) {
+            // This node's clock stood still, so the keeper's deadline is too late.
             lease.give_up();
             let leased = list_own(call.cluster, replica).into_iter().filter(|(_, own)| own.is_leased());
             return call.effects.extend(leased.map(|(alloc, _)| Effect::Lost { alloc, owner }));

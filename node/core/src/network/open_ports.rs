@@ -3,7 +3,6 @@
 //! The planner's own rules answer for cluster ports, with the listeners that the nodes report. Any other port is open
 //! on the hosts of its replicas. One host costs a few lookups, so callers ask only for the hosts that they show.
 
-use crate::view::network::{listener, runs};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -19,6 +18,7 @@ use dunlin_network::{NetworkMap, PortSurvey};
 use super::{floating, map, nat};
 use crate::view::View;
 use crate::view::headers::header_of;
+use crate::view::network::{listener, runs};
 
 /// The parts of a view that all ports need.
 pub(crate) struct OpenPorts<'a> {

@@ -5,9 +5,9 @@
 //! later slots. Time is not modelled: the next replica follows as soon as an earlier one is placed.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use alloc::string::ToString;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};

@@ -4,7 +4,6 @@
 //! deploy keeps that time, so deploying the same file again restarts nothing. A job has no rollouts: all its slots run
 //! again.
 
-use crate::revisions::without_restarts;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,6 +18,7 @@ use dunlin_gossip::wire::{self, RecordId, codec};
 use super::editor::RolloutEditor;
 use super::turns;
 use crate::contract::{Reply, ServiceRejection};
+use crate::revisions::without_restarts;
 use crate::snapshot::Batch;
 use crate::view::View;
 

@@ -31,7 +31,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-pub use crate::contract::paths::{Finding, Kind, LocalPath, PathUse, SlowFile};
 pub(crate) use continuity::check_rollback;
 use continuity::{Continuity, Verdict};
 use dunlin_gossip::collect::CollectOrdered;
@@ -50,6 +49,7 @@ use paths::{Rules, Treatment};
 pub use unnamed::{UnnamedVolumes, describe_unnamed};
 
 use crate::contract::DeployOptions;
+pub use crate::contract::paths::{Finding, Kind, LocalPath, PathUse, SlowFile};
 use crate::view::View;
 use crate::view::mounts::{binds, normalize};
 

@@ -62,7 +62,7 @@ pub(super) fn find_deadline(
     covering().filter(|(_, duty)| duty.is_guarding()).map(until).min().or_else(|| covering().map(until).max())
 }
 
-/// Asserts a deadline before a guard gets it. If this returns false, the guard keeps its last deadline.
+/// Asserts a deadline before a guard gets it. If this returns false, the failover does not extend the guard.
 pub(super) fn confirm_deadline(
     situation: Situation<'_>,
     duties: &BTreeMap<GroupId, Duty>,

@@ -144,7 +144,7 @@ impl Duty {
 
     /// Takes the next step of arming: it gets the lease, reads the record, starts the guards, and writes `Armed`.
     ///
-    /// A home with a new lease writes `Armed` again. That overrides a `Taken` which a standby has left unchosen.
+    /// A home with a new lease writes `Armed` again. That overrides an unchosen `Taken` which it has not seen.
     fn arm(&mut self, tick: &mut Tick<'_>, standby: NodeId, members: MovedData, guards: &Guards) -> Wish {
         let cluster = tick.situation.cluster;
         let own = tick.record.filter(|record| record.home == cluster.me && record.members == members);
