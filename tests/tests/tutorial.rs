@@ -39,17 +39,30 @@ fn start_registry(site: &Site) -> String {
     address
 }
 
-/// Boots hosts that have Docker without any image, and the binary in their home folder.
-fn prepare_site(blog: &str, mariadb: &str) -> Site {
-    let site = Site::with_init(3, Init::Systemd);
-    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/apps/tutorial");
-    assert!(Command::new("cp").args(["-r", files]).arg(site.shared_folder()).status().unwrap().success());
-    let registry = start_registry(&site);
-    for host in &site.hosts {
-        host.start_engine();
-        host.sh("mv /usr/local/bin/dunlin .; sync -f /");
-    }
+/// The source of the tutorial's two images.
+enum Images {
+    /// The file trees of `.ci/debian-apps`, from which the test builds stand-ins.
+    Debian { blog: String, mariadb: String },
+    /// A folder with `wordpress` and `mariadb` from Docker Hub, each in the format `dir:` of skopeo.
+    Official(String),
+}
 
+fn find_images() -> Option<Images> {
+    if let Ok(folder) = std::env::var("DUNLIN_OFFICIAL_IMAGES") {
+        return Some(Images::Official(folder));
+    }
+    let blog = std::env::var("DUNLIN_BLOG_IMAGE").ok()?;
+    let mariadb = std::env::var("DUNLIN_MARIADB_IMAGE").ok()?;
+    Some(Images::Debian { blog, mariadb })
+}
+
+fn share_folder(site: &Site, folder: &str, name: &str) {
+    let copied = Command::new("cp").args(["-r", folder]).arg(site.shared_folder().join(name)).status();
+    assert!(copied.unwrap().success(), "cannot copy {folder}");
+}
+
+fn push_debian_images(site: &Site, registry: &str, blog: &str, mariadb: &str) {
+    share_folder(site, concat!(env!("CARGO_MANIFEST_DIR"), "/apps/tutorial"), "tutorial");
     let builder = &site.hosts[0];
     builder.import_image("debian-blog", blog);
     builder.import_image("debian-mariadb", mariadb);
@@ -60,6 +73,31 @@ fn prepare_site(blog: &str, mariadb: &str) -> Site {
          done
          docker image prune --all --force; test -z \"$(docker images --all --quiet)\""
     ));
+}
+
+fn push_official_images(site: &Site, registry: &str, folder: &str) {
+    share_folder(site, folder, "official");
+    site.laptop.sh(&format!(
+        "for image in mariadb:11 wordpress:latest; do
+           skopeo --insecure-policy copy --dest-tls-verify=false \
+             dir:/shared/official/${{image%:*}} docker://{registry}/library/$image
+         done"
+    ));
+}
+
+/// Boots hosts that have Docker without any image, and the binary in their home folder.
+fn prepare_site(images: &Images) -> Site {
+    let site = Site::with_init(3, Init::Systemd);
+    let registry = start_registry(&site);
+    for host in &site.hosts {
+        host.start_engine();
+        host.sh("mv /usr/local/bin/dunlin .; sync -f /");
+    }
+
+    match images {
+        Images::Debian { blog, mariadb } => push_debian_images(&site, &registry, blog, mariadb),
+        Images::Official(folder) => push_official_images(&site, &registry, folder),
+    }
     site.laptop.sh(&format!("tc qdisc add dev eth0 root tbf rate {LINE} burst 64kb latency 100ms"));
     site
 }
@@ -83,7 +121,7 @@ fn readme_has_the_file_and_the_commands_of_the_tutorial() {
 #[test]
 fn blog_answers_by_https_and_keeps_its_title_through_a_power_cut() {
     let test = "blog_answers_by_https_and_keeps_its_title_through_a_power_cut";
-    let (Ok(blog), Ok(mariadb)) = (std::env::var("DUNLIN_BLOG_IMAGE"), std::env::var("DUNLIN_MARIADB_IMAGE")) else {
+    let Some(images) = find_images() else {
         return skip_test(test, "DUNLIN_BLOG_IMAGE or DUNLIN_MARIADB_IMAGE names no image; .ci/debian-apps makes them");
     };
     if !has_program("docker-registry") {
@@ -95,7 +133,7 @@ fn blog_answers_by_https_and_keeps_its_title_through_a_power_cut() {
 
     let blocks: Vec<&str> = list_blocks("sh").collect();
     let [create, join, protect, deploy, export_ca, open, ask, reopen, look] = blocks.try_into().expect("nine steps");
-    let mut site = prepare_site(&blog, &mariadb);
+    let mut site = prepare_site(&images);
     let oslo = &site.hosts[0];
     let printed = run(oslo, create);
     assert!(printed.contains("sudo ./dunlin install --join"));
