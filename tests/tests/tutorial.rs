@@ -112,8 +112,9 @@ fn run(machine: &Machine, block: &str) -> String {
 #[test]
 fn readme_has_the_file_and_the_commands_of_the_tutorial() {
     let readme = include_str!("../../README.md");
-    assert!(readme.contains(list_blocks("yaml").next().unwrap()));
-    for line in readme.split("```sh\n").nth(1).unwrap().lines().take_while(|line| *line != "```") {
+    let file = list_blocks("yaml").next().unwrap();
+    let (_, after_file) = readme.split_once(file).expect("the README has the tutorial's file");
+    for line in after_file.split("```sh\n").nth(1).unwrap().lines().take_while(|line| *line != "```") {
         assert!(PAGE.contains(line.split('#').next().unwrap().trim()), "{line}");
     }
 }
