@@ -115,8 +115,8 @@ fn list_root_names(code: &str, depth: usize) -> Vec<&str> {
 
 /// The module or crate from which `lib.rs` exports a name, such as `engine` for `Node`.
 fn find_origin<'a>(lib: &'a str, name: &str) -> Option<&'a str> {
-    let mut exports = lib.lines().filter_map(|line| line.strip_prefix("pub use ")?.split_once("::"));
-    exports.find(|(_, items)| list_first_segments(items).contains(&name)).map(|(origin, _)| origin)
+    let mut exports = lib.lines().filter_map(|line| line.strip_prefix("pub use ")?.rsplit_once("::"));
+    exports.find(|(_, items)| list_first_segments(items).contains(&name)).map(|(path, _)| first_word(path))
 }
 
 /// A file of the core, without its tests and comments.
@@ -217,4 +217,11 @@ fn node_stays_within_method_limit() {
 fn search_for_imports_follows_lists_and_super() {
     assert_eq!(list_root_names("use crate::{view::{View, held}, Node};", 1), ["view", "Node"]);
     assert_eq!(list_root_names("use super::sibling; use super::super::query::Row;", 2), ["query"]);
+}
+
+#[test]
+fn module_on_the_path_of_an_export_is_not_exported() {
+    let lib = "pub use forecast::images::NeededImages;";
+    assert_eq!(find_origin(lib, "NeededImages"), Some("forecast"));
+    assert_eq!(find_origin(lib, "images"), None);
 }
