@@ -149,8 +149,9 @@ fn plan_deletion(image: &EngineImage, worth: Worth, since_arrival: &[PulledImage
     let is_build = image.tags.iter().all(|tag| tag.ends_with(suffix) && tag.starts_with(stored::HOST));
     let is_own = match record {
         Some(record) => {
+            // The containerd store can list an image's bare id as its digest. That is no name of a user.
             image.tags.iter().all(|tag| tag.ends_with(suffix) || record.has_name(tag))
-                && image.digests.iter().all(|name| record.is_in_repository_of(name))
+                && image.digests.iter().all(|name| *name == image.id || record.is_in_repository_of(name))
         }
         None if image.tags.is_empty() => image.is_built_by_deploy && image.digests.is_empty(),
         None => is_build || has_only_names_of_dunlin(image, suffix),
@@ -297,6 +298,16 @@ mod tests {
         let expected = ["web:1 None", "removed:1 Low", "spare:1 Low", "web:2 Critical", "web:3 Critical"];
         assert_eq!(engine.list_deletions(), expected);
         assert_eq!(engine.plan()[0].names, ["web:1", "web:1@sha256:0", "web:1-0-dunlin0000"]);
+    }
+
+    #[test]
+    fn spare_whose_digest_is_its_bare_id_goes() {
+        let mut engine = Fixture::default();
+        let image = engine.pull("web:1", Worth::Spare);
+        image.id = "sha256:d7".into();
+        image.digests.push("sha256:d7".into());
+        engine.pulled[0].id = "sha256:d7".into();
+        assert_eq!(engine.list_deletions(), ["sha256:d7 Low"]);
     }
 
     #[test]
