@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{
     AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, ExtendedRiskRow, Headroom,
-    ListExtendedAllocations, ListExtendedRisks, ListProblems, ListVolumes, Move, PlanDeploy, Planned, Supposed,
+    ListCopies, ListExtendedAllocations, ListExtendedRisks, ListProblems, Move, PlanDeploy, Planned, Supposed,
     Survival, UrlChange, WhatIf, WhatIfBody,
 };
 use dunlin_core::contract::ProblemReason;
@@ -109,8 +109,8 @@ fn describe_losses(row: &ExtendedRiskRow) -> String {
 
 /// Prints the takeovers that would lose more than the last moments.
 fn print_missing_tails(client: &Client) -> Result<(), Failure> {
-    // Such data has a note.
-    let volumes = client.get(ListVolumes)?.into_iter().filter(|row| row.armed && !row.notes.is_empty());
+    // Such data has a note from its standby, which `ListVolumes` lacks.
+    let volumes = client.get(ListCopies)?.into_iter().filter(|row| row.armed && !row.notes.is_empty());
     for home in volumes.map(|row| row.node_id).collect::<BTreeSet<_>>() {
         let body = WhatIfBody { changes: vec![Change::Lose(format!("node={home}"))] };
         for change in client.send(WhatIf, &body, TIMEOUT)?.data {
