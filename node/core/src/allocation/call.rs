@@ -19,7 +19,7 @@ use dunlin_gossip::time::{Instant, Wall};
 use crate::contract::{DriverCommand, EventReason, NodeConfig};
 use crate::view::{RefusalView, View};
 
-/// What a call reads, and the effects that it has had so far.
+/// The input of a call, and its effects so far.
 pub(crate) struct Call<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) view: &'a View,

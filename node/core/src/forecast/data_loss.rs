@@ -63,7 +63,7 @@ pub struct DataChange {
 }
 
 word_enum! {
-    /// What a forecast predicts for some data. [`DataChange`] explains the words.
+    /// The predicted action for some data. [`DataChange`] explains the words.
     pub enum DataAction {
         "take-over" => TakeOver,
         "stop" => Stop,

@@ -10,7 +10,7 @@ use dunlin_gossip::wire::RecordId;
 
 use crate::snapshot::Snapshot;
 
-/// What a call reads, and the effects that it has had so far.
+/// The input of a call, and its effects so far.
 pub(crate) struct Call<'a> {
     pub(crate) cluster: Snapshot<'a>,
     pub(crate) now: Instant,

@@ -47,7 +47,7 @@ pub struct Move {
 }
 
 word_enum! {
-    /// What a forecast predicts for a replica. [`Move`] explains the words.
+    /// The predicted action for a replica. [`Move`] explains the words.
     pub enum ReplicaAction {
         "start" => Start,
         "replace" => Replace,
