@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::version::{WireVersion, unknown_suffix};
-use super::{Class, Kind, RecordId, codec, specification};
+use super::{Class, Kind, Record, RecordId, codec, specification};
 use crate::id::NodeId;
 use crate::model::StackName;
 use crate::state::State;
@@ -49,15 +49,16 @@ pub fn read(payload: &[u8]) -> Option<u64> {
     codec::decode::<(String, u64)>(payload).ok().filter(|(word, _)| word == "rehearsal").map(|(_, n)| n)
 }
 
-/// True if a write only scales a service. Every version then copies the stored specification byte for byte.
-fn is_scale_only(kind: Kind, payload: &[u8], held: Option<&[u8]>) -> bool {
-    let held = held.filter(|_| kind == Kind::SERVICE).and_then(specification);
-    held.is_some() && held == specification(payload)
+/// True if a write only scales a service, or merges a scaling with a concurrent deploy. Every version then copies a
+/// stored specification byte for byte.
+fn is_scale_only(kind: Kind, payload: &[u8], held: &[Record]) -> bool {
+    let mut stored = held.iter().filter_map(Record::payload).filter_map(specification);
+    kind == Kind::SERVICE && stored.any(|stored| Some(stored) == specification(payload))
 }
 
-/// Converts a payload to the form that `version` would write over the stored payload `held`.
+/// Converts a payload to the form that `version` would write over the records `held`.
 #[must_use]
-pub fn as_written(version: WireVersion, kind: Kind, payload: &[u8], held: Option<&[u8]>) -> Vec<u8> {
+pub fn as_written(version: WireVersion, kind: Kind, payload: &[u8], held: &[Record]) -> Vec<u8> {
     let mut payload = payload.to_vec();
     if version >= WireVersion::NEXT && needs_field(kind, &payload) && !is_scale_only(kind, &payload, held) {
         payload.extend_from_slice(FIELD);
@@ -75,9 +76,8 @@ pub(crate) fn rewrite_batch(
         return batch;
     }
     for (id, payload) in &mut batch {
-        let held = state.value(id).and_then(|record| record.payload());
         if let Some(payload) = payload {
-            *payload = as_written(version, id.kind, payload, held);
+            *payload = as_written(version, id.kind, payload, &state.upcoming(id));
         }
     }
     let stacks = batch.iter().filter(|(id, _)| id.class == Class::ManyWriters && id.kind == Kind::STACK);

@@ -400,8 +400,8 @@ impl<'a> RolloutEditor<'a> {
 
     /// The revision that a service's value will have once it is written by this node.
     pub(crate) fn revision_of_bytes(self, key: &ServiceKey, payload: &[u8]) -> RevisionId {
-        let held = self.cluster.gossip.state().value(&RecordId::service(key)).and_then(|record| record.payload());
-        let written = rehearsal::as_written(self.cluster.config.wire, Kind::SERVICE, payload, held);
+        let held = self.cluster.gossip.state().upcoming(&RecordId::service(key));
+        let written = rehearsal::as_written(self.cluster.config.wire, Kind::SERVICE, payload, &held);
         RevisionId(hash64(wire::specification(&written).unwrap_or_default()))
     }
 }

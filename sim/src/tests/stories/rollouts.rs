@@ -131,4 +131,21 @@ stories! {
             .at("1300ms")
             .settle("240750ms", [2])
     }
+
+    /// A node of the next wire version merges its scaling with a concurrent deploy. That creates no revision, so the
+    /// added slot waits for the canaries.
+    merge_of_a_scaling_makes_no_revision {
+        Story::cluster(3)
+            .seed(10)
+            .capacity(4000, 8192)
+            .service("{name: web, replicas: 2, rollout: {canary: 2}}")
+            .at("1s").deploy([1])
+            .at("1100ms").crash(Crash::Hosts, [2])
+            .at("1200ms").deploy([0])
+            .at("1300ms").crash(Crash::Agents, [0])
+            .at("1309ms").restart_as(WireVersion::NEXT, [2])
+            .at("1409ms").scale("web", 3, [2])
+            .at("1509ms")
+            .settle("60s", [0, 2])
+    }
 }
