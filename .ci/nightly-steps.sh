@@ -361,8 +361,8 @@ step_sweep-small() {
 # Simulates scenarios on 500 nodes
 step_sweep-large() {
   choose_binary
-  # `swarm` generates its runs for small clusters only.
-  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vxE "swarm|$with_many_groups")
+  # `swarm` generates its runs for small clusters only. Pings alone swamp so many hosts of `overloaded-crashes`.
+  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vxE "swarm|overloaded-crashes|$with_many_groups")
 }
 
 # Simulates 200 nodes with 400 armed groups that lose a zone

@@ -54,7 +54,8 @@ fn keep_only_crashes(scenario: &mut Scenario, rng: &mut Rng) {
     }
     scenario.rebalance = 0;
     scenario.limits = Limits {
-        surplus_moves: Some(Count::Fixed(2 + replicas / 10)),
+        // A host that does not lag yet takes over the replicas of a late one. Among few hosts, those exceed a tenth.
+        surplus_moves: Some(Count::Fixed(2 + replicas / hosts.min(10))),
         false_positives: Some(Count::Fixed(0)),
         ..Limits::default()
     };
