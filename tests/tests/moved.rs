@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
-use std::process::Command;
 
 use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
 use dunlin_tests::env::{has_namespaces, skip_test};
@@ -79,6 +78,12 @@ services:
     restart: "no"
 "#;
 
+/// Runs `ip address VERB` for the device of a host.
+fn change_address(cluster: &Cluster, n: usize, verb: &str, address: Ipv4Addr) {
+    let network = cluster.network.as_ref().expect("a network");
+    network.run_on(n, &["ip", "address", verb, &format!("{address}/24"), "dev", &network.device(n)]);
+}
+
 #[test]
 fn running_agent_follows_its_host_to_a_new_address() {
     if !has_namespaces() {
@@ -93,25 +98,46 @@ fn running_agent_follows_its_host_to_a_new_address() {
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let node = &cluster.nodes[0];
     let network = cluster.network.as_ref().expect("a network");
-    let ip_address = |verb: &str, address: Ipv4Addr| {
-        let prefix = network.prefix(0);
-        let device = network.device(0);
-        let words = ["ip", "address", verb, &format!("{address}/24"), "dev", &device];
-        assert!(Command::new(&prefix[0]).args(&prefix[1..]).args(words).status().expect("ip").success());
-    };
     let shows = |is_ready: bool, address: Ipv4Addr| {
         let row = node.json(&["ps"])?[0].clone();
         let is_shown = row["ready"] == is_ready && row["endpoint"][0] == format!("{address}:8088/tcp");
         if is_shown { Ok(()) } else { Err(format!("{row}\n{}", node.log())) }
     };
 
-    ip_address("del", node.address);
+    change_address(&cluster, 0, "del", node.address);
     until("the replica to be unready", TIMEOUT, || shows(false, node.address));
     let [a, b, c, _] = node.address.octets();
     let new = Ipv4Addr::new(a, b, c, 34);
-    ip_address("add", new);
+    change_address(&cluster, 0, "add", new);
     until("the replica to serve at the new address", TIMEOUT, || {
         shows(true, new)?;
         network.within(0, || TcpStream::connect((new, 8088))).map_err(|error| error.to_string())
     });
+}
+
+#[test]
+fn agent_that_starts_before_its_host_has_an_address_moves_there() {
+    if !has_namespaces() {
+        let name = "agent_that_starts_before_its_host_has_an_address_moves_there";
+        return skip_test(name, "network namespaces need root");
+    }
+    let mut cluster = Cluster::start_on_network(2);
+    let address = cluster.nodes[1].address;
+    cluster.kill_agent(1);
+    change_address(&cluster, 1, "del", address);
+    cluster.is_bound = false;
+    cluster.start_agent_with(1, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
+    let wait_until_shown = |viewer: usize, address: Ipv4Addr| {
+        until(&format!("node {viewer} to show n2 at {address}"), TIMEOUT, || {
+            let rows = cluster.nodes[viewer].json(&["nodes"])?;
+            let row = rows.as_array().into_iter().flatten().find(|row| row["name"] == "n2").ok_or("no n2")?;
+            let is_shown = row["state"] == "alive" && row["address"] == format!("{address}:7400");
+            if is_shown { Ok(()) } else { Err(row.to_string()) }
+        });
+    };
+    wait_until_shown(1, Ipv4Addr::LOCALHOST);
+
+    change_address(&cluster, 1, "add", address);
+    wait_until_shown(1, address);
+    wait_until_shown(0, address);
 }

@@ -96,8 +96,8 @@ pub(crate) fn check_publishing(settings: &Settings, at: IpAddr) -> CheckRow {
     CheckRow { check: "publishing".to_owned(), verdict, seen, remedy: remedy.to_owned() }
 }
 
-/// Reports the host's addresses to the core. Returns a new address when the node must move to it. That is the case if
-/// the node's interface has another address in two polls in a row, and a new agent would choose that address.
+/// Reports the host's addresses to the core. Returns a new address when the node must move to it, because a new agent
+/// would choose it in two polls in a row. A node moves only within its interface, or away from loopback.
 pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: SocketAddr, at: IpAddr) -> IpAddr {
     let mut interface = None;
     let mut successor = None;
@@ -118,6 +118,8 @@ pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: Soc
         if is_missing {
             let beside = interfaces.iter().filter(|(name, _)| Some(name) == interface.as_ref()).map(|(_, ip)| *ip);
             successor = find_successor(settings, bound, at, beside.collect()).await;
+        } else if at.is_loopback() {
+            successor = find_network_address(settings, bound).await;
         }
         if let Some(next) = successor.filter(|next| before == Some(*next)) {
             tracing::warn!(from = %at, to = %next, "the host's address has changed; the node moves to the new one");
@@ -148,6 +150,13 @@ async fn find_successor(settings: &Settings, bound: SocketAddr, at: IpAddr, besi
     let first = beside.iter().copied().find(is_alike)?;
     let chosen = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(first)).await.ip();
     Some(chosen).filter(|chosen| is_alike(chosen) && beside.contains(chosen))
+}
+
+/// Returns the address that a new agent would choose, once the host has a network. After a power cut, a host often
+/// boots before its DHCP server.
+async fn find_network_address(settings: &Settings, bound: SocketAddr) -> Option<IpAddr> {
+    let chosen = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), None).await.ip();
+    Some(chosen).filter(|chosen| !chosen.is_loopback() && !dunlin_host::is_link_local(*chosen))
 }
 
 #[cfg(test)]

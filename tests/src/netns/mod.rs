@@ -174,7 +174,11 @@ impl Network {
         tun::within(&self.hosts[n].0, work)
     }
 
-    fn run_on(&self, n: usize, args: &[&str]) -> String {
+    /// Runs a command on a host, and returns its output.
+    ///
+    /// # Panics
+    /// If the command fails.
+    pub fn run_on(&self, n: usize, args: &[&str]) -> String {
         let prefix = self.prefix(n);
         let all: Vec<&str> = prefix.iter().skip(1).map(String::as_str).chain(args.iter().copied()).collect();
         run_checked(&prefix[0], &all)
