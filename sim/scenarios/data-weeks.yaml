@@ -10,7 +10,8 @@ services:
 timeline:
   - {at: 5s, name-standby: [1]}
   - {at: 10s, hasten-history: [0]}
-  - {at: 20s, restore: [0]}
+  # Points expire at full seconds. The order must reach the point's host before that.
+  - {at: 20500ms, restore: [0]}
   - {at: 200s, stop-writes: [0]}
   - {at: 390s, move-data: [2]}
   - {at: 450s, fill-to-reserve: [1]}

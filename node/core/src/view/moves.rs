@@ -62,6 +62,21 @@ impl View {
         &self.moves
     }
 
+    /// True if a restore that has not failed reads this node's point with the given id.
+    pub(crate) fn is_restoring_from(&self, id: &str) -> bool {
+        self.moves.values().any(|order| match &order.kind {
+            MoveKind::Restore { point, .. } => {
+                order.state == MoveState::Wanted && point.node == self.me && point.id == id
+            }
+            MoveKind::Move | MoveKind::Promotion { .. } => false,
+        })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_move(&mut self, id: MoveId, order: MoveOrder) {
+        self.moves.set(id, Some(Arc::new(order)));
+    }
+
     /// The orders of which a volume is a member.
     pub(crate) fn moves_of(&self, name: &VolumeName) -> BTreeMap<&MoveId, &MoveOrder> {
         let mut orders = self.moves.of_data([name]);

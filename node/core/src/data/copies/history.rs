@@ -160,7 +160,8 @@ fn is_unkept_fork(view: &View, disk: &Inventory, point: &Point) -> bool {
         && !(planted(Bug::ForkedPointExpires) || planted(Bug::ReplacedWritesExpire))
 }
 
-/// True for a fork, and for this node's last state of data that should have a standby and has no current one.
+/// True for a fork, for the source of a restore, and for this node's last state of data that should have a standby and
+/// has no current one.
 fn must_stay(view: &View, disk: &Inventory, point: &Point) -> bool {
     let is_last_resort = |name: &VolumeName| {
         let is_safe = view.group_of(name).is_some_and(|(_, it)| it.state == CopyState::Current && view.is_up(it.home));
@@ -173,5 +174,59 @@ fn must_stay(view: &View, disk: &Inventory, point: &Point) -> bool {
             && disk.find_root(name).is_none()
             && disk.history.points.iter().rfind(|other| other.volumes.contains(name)) == Some(point)
     };
-    is_unkept_fork(view, disk, point) || (point.volumes.iter().any(is_last_resort) && !planted(Bug::LastResortExpires))
+    is_unkept_fork(view, disk, point)
+        || view.is_restoring_from(&point.id)
+        || (point.volumes.iter().any(is_last_resort) && !planted(Bug::LastResortExpires))
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::hlc::Hlc;
+    use dunlin_gossip::id::NodeId;
+    use dunlin_gossip::model::{MoveKind, MoveOrder, MoveState, MovedData, PointId};
+
+    use super::*;
+
+    const ME: NodeId = NodeId([1; 16]);
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// A view with an order to restore this node's point "1".
+    fn view_with_restore(state: MoveState) -> View {
+        let group = GroupId(1);
+        let point = PointId { node: ME, group, id: "1".into(), target: None };
+        let kind = MoveKind::Restore { since: Hlc(1), point };
+        let order = MoveOrder { from: ME, to: ME, group, members: MovedData::new(), may_replace: true, kind, state };
+        let mut view = View::empty(ME);
+        view.set_move(MoveId(1), order);
+        view
+    }
+
+    /// A disk with the hourly points "0" to "2", which this host has kept for `hours`.
+    fn disk_after(hours: u64) -> Inventory {
+        let mut disk = Inventory { has_files: true, ..Inventory::default() };
+        let HeldHistory { points, ages, .. } = &mut disk.history;
+        for hour in 0..3 + hours {
+            let now = Wall(hour * HOUR_MS);
+            if hour < 3 {
+                points.push(Point { id: alloc::format!("{hour}"), ..Point::new(now, PointKind::Hourly) });
+            }
+            *ages = ages.advance(points, true, now);
+        }
+        disk
+    }
+
+    #[test]
+    fn source_of_a_restore_expires_only_after_the_restore_has_failed() {
+        let expiry = Operation::DeletePoints(["1".into()].into(), Cause::Expired);
+        let plan = |state| plan_upkeep(Some(&view_with_restore(state)), &disk_after(48), Wall(51 * HOUR_MS), false);
+        assert!(!plan(MoveState::Wanted).contains(&expiry));
+        assert!(plan(MoveState::Failed("no room".into())).contains(&expiry));
+    }
+
+    #[test]
+    fn full_disk_keeps_the_source_of_a_restore() {
+        let plan = |state| make_room(&view_with_restore(state), &disk_after(0));
+        assert_eq!(plan(MoveState::Wanted), None);
+        assert_eq!(plan(MoveState::Withdrawn), Some(Operation::DeletePoints(["1".into()].into(), Cause::NoRoom)));
+    }
 }
