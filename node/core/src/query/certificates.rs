@@ -116,7 +116,7 @@ fn examine_needed(
             Some((ProblemReason::CertificateMissing, text, ADD_OWN.to_string()))
         }
         _ if now < renew_at => None,
-        Some(failure) => Some(explain_failure(key, failure)),
+        Some(failure) => Some(explain_failure(view, key, failure)),
         None => next_order.filter(|at| now < *at).map(|at| {
             let text = format!("the CA's limits allow the next order in {}", span(at.distance(now).as_secs()));
             (ProblemReason::CertificateMissing, text, "dunlin cert ls".to_string())
@@ -192,11 +192,17 @@ fn explain_impossible(name: &str) -> Finding {
     (ProblemReason::CertificateMissing, text.to_string(), remedy)
 }
 
-fn explain_failure(name: &str, failure: &OrderFailure) -> Finding {
+fn explain_failure(view: &View, name: &str, failure: &OrderFailure) -> Finding {
     use ProblemReason::{CertificateMissing, DnsElsewhere, HttpPortClosed};
+    // An A record would bypass the zone, and the name would not fail over.
+    let use_zone = view.delegated_zone().map(|_| "create the records that `dunlin address ls` shows");
     let (reason, what, advice) = match failure.cause {
-        OrderFault::NoAddress => (DnsElsewhere, "DNS has no public address", "point an A record at the cluster"),
-        OrderFault::PointsElsewhere => (DnsElsewhere, "DNS points elsewhere", "point A and AAAA at the cluster"),
+        OrderFault::NoAddress => {
+            (DnsElsewhere, "DNS has no public address", use_zone.unwrap_or("point an A record at the cluster"))
+        }
+        OrderFault::PointsElsewhere => {
+            (DnsElsewhere, "DNS points elsewhere", use_zone.unwrap_or("point A and AAAA at the cluster"))
+        }
         OrderFault::PortClosed => {
             (HttpPortClosed, "port 80 is closed", "forward it to the cluster, or correct the address in DNS")
         }

@@ -262,7 +262,8 @@ fn of_old_data(view: &View, old: &OldData) -> Option<ProblemRow> {
             let point = point.get(..8).unwrap_or(point);
             let text = format!("may have lost writes{files}; {node} keeps them in the point {point}{overrun}");
             let look = format!("dunlin volume restore {first} --point {point} --to FOLDER");
-            (ProblemReason::WritesSetAside, text, format!("{look} # check all its volumes, then delete the point"))
+            let delete = format!("dunlin volume history {first} --delete {point}");
+            (ProblemReason::WritesSetAside, text, format!("{look} # check all its volumes, then: {delete}"))
         }
         (None, None) if old.fate == Fate::SetAside && !old.is_released => {
             let text = format!("may have lost writes{files}; {node} will save its data as a point{overrun}");

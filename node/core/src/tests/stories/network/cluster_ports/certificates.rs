@@ -81,6 +81,18 @@ fn node_that_does_not_reach_the_ca_passes_the_order_on() {
 }
 
 #[test]
+fn name_without_an_address_needs_an_a_record_only_without_a_delegated_zone() {
+    let mut cluster = start(1);
+    report(&mut cluster, 0, NAME, failure(OrderFault::NoAddress, DAY));
+    let detail = |it: &Cluster| query::certificates(it.hosts[0].node.as_ref().unwrap(), now(it)).remove(0).detail;
+    assert!(detail(&cluster).ends_with("point an A record at the cluster"), "{}", detail(&cluster));
+
+    let request = cluster.request(0, Request::AddPublicZone { zone: "in.example.com".to_owned(), hook: None });
+    written(&cluster.reply(request));
+    assert!(detail(&cluster).ends_with("`dunlin address ls` shows"), "{}", detail(&cluster));
+}
+
+#[test]
 fn crashes_and_a_partition_yield_five_attempts_in_an_hour() {
     let mut cluster = start(3);
     cluster.cut.extend([(0, 1), (0, 2)]);
