@@ -36,8 +36,10 @@ const THIRD_RELEASE: &str = "cd941127";
 const BEFORE_FOURTH_RELEASE: &str = "0.4.0";
 /// Release 0.4.0. Its fixture of [`standby`] has lineages, a tail and the point of an update.
 const FOURTH_RELEASE: &str = "0fa1a865";
-const FIXTURES: [&str; 6] =
-    [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE, THIRD_RELEASE, BEFORE_FOURTH_RELEASE, FOURTH_RELEASE];
+/// A build of 0.5.0. It also has the fixture of [`standby`].
+const FIFTH_RELEASE: &str = "14a281bd";
+const FIXTURES: [&str; 7] =
+    [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE, THIRD_RELEASE, BEFORE_FOURTH_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE];
 
 fn unpack(name: &str) -> TempDir {
     let folder = TempDir::new().unwrap();

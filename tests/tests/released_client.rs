@@ -5,10 +5,11 @@ use dunlin_tests::cluster::{Cluster, TIMEOUT};
 use dunlin_tests::wait::until;
 
 /// The name, the text and the hash of each file that is never edited.
-const FROZEN: [(&str, &str, u64); 3] = [
+const FROZEN: [(&str, &str, u64); 4] = [
     ("v0_3.rs", include_str!("../client/src/v0_3.rs"), 2_046_436_622_995_536_868),
     ("v0_4/client.rs", include_str!("../client/src/v0_4/client.rs"), 288_606_777_547_862_227),
     ("v0_4/shapes.rs", include_str!("../client/src/v0_4/shapes.rs"), 13_834_203_262_630_200_319),
+    ("v0_5/shapes.rs", include_str!("../client/src/v0_5/shapes.rs"), 2_979_287_018_980_664_777),
 ];
 
 fn wait_until(what: &str, condition: &dyn Fn() -> bool) {

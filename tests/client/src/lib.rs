@@ -16,3 +16,10 @@ pub mod v0_4 {
     pub mod client;
     mod shapes;
 }
+
+/// Version 0.5.0. It adds no generic item, so it needs no client of its own.
+#[allow(warnings, unused, clippy::all, reason = "the file is frozen")]
+#[rustfmt::skip]
+mod v0_5 {
+    mod shapes;
+}
