@@ -21,7 +21,7 @@ const DETAIL_PAUSE: Duration = Duration::from_mins(1);
 const fn delay(kind: FaultKind) -> Duration {
     match kind {
         FaultKind::DUPLICATE_NODE | FaultKind::LOGIN_REJECTED | FaultKind::NETWORK_OUTDATED => Duration::ZERO,
-        FaultKind::ZONE_UNSERVED | FaultKind::ZONE_HOOK_FAILED => Duration::ZERO,
+        FaultKind::ZONE_UNSERVED | FaultKind::ZONE_HOOK_FAILED | FaultKind::SUBNET_BLOCKED => Duration::ZERO,
         FaultKind::CONTAINER_STAYS
         | FaultKind::CONTAINER_CUT_OFF
         | FaultKind::CLEANUP_FAILED

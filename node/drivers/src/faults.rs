@@ -94,7 +94,7 @@ impl Engine {
         for id in self.faults.list_subjects(FaultKind::CONTAINER_CUT_OFF) {
             self.restore_routes(&id).await;
         }
-        self.renew_outdated_networks().await;
+        self.retry_faulty_networks().await;
         if !self.faults.list_subjects(FaultKind::VOLUME_UNPROTECTED).is_empty() {
             self.implicit.request_cleanup();
         }

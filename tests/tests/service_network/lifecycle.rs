@@ -1,6 +1,6 @@
 //! Checks that the network survives restarts, and that its removal leaves nothing.
 
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::{TIMEOUT, text};
@@ -44,6 +44,35 @@ fn network_survives_restarts_and_leaves_nothing_when_removed() {
     wiped_host_joins_again(&mut hosts);
     removed_node_leaves_nothing(&mut hosts);
     removal_leaves_nothing_and_containers_run_on(&mut hosts);
+}
+
+/// A power cut can leave Docker with a bridge that belongs to no network. Another network's bridge stands in for that.
+#[test]
+fn host_takes_another_subnet_if_its_engine_has_the_bridge_without_the_network() {
+    if !can_run("host_takes_another_subnet_if_its_engine_has_the_bridge_without_the_network") {
+        return;
+    }
+    let mut hosts = Hosts::new(2);
+    hosts.import_busybox();
+    hosts.form_cluster(&[], &USER_SPACE);
+    let compose = [server("client", "h1", "pull_policy: never"), server("db", "h2", "pull_policy: never")];
+    hosts.deploy("shop", &format!("services:\n{}", compose.concat()));
+    let client = container(&hosts.all[0], "shop/client.1");
+    let db = container(&hosts.all[1], "shop/db.1");
+    let subnet = format!("{}/24", address(&db) & Ipv4Addr::new(255, 255, 255, 0));
+
+    hosts.all[1].stop_agent(Signal::SIGTERM);
+    let docker = |args: &[&str]| hosts.all[1].docker(args).unwrap().trim().to_owned();
+    let network = docker(&["network", "ls", "--quiet", "--filter", "name=dunlin-"]);
+    let option = "com.docker.network.bridge.name";
+    let bridge = docker(&["network", "inspect", "--format", &format!("{{{{index .Options {option:?}}}}}"), &network]);
+    docker(&["rm", "--force", &db.id]);
+    docker(&["network", "rm", &network]);
+    docker(&["network", "create", "--subnet", &subnet, "--opt", &format!("{option}={bridge}"), "stale"]);
+    hosts.start_agent(1, &USER_SPACE);
+
+    expect_page(&client, "http://db/", "db");
+    expect_page(&container(&hosts.all[1], "shop/db.1"), "http://client/", "client");
 }
 
 /// A burst overflows the tunnel's queue, which then drops probes too.

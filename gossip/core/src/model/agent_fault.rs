@@ -1,4 +1,4 @@
-//! The lasting faults that an agent has found, and that an operator must mend. No placement depends on them.
+//! The lasting faults that an agent has found and cannot mend. No placement depends on them.
 
 use alloc::string::String;
 
@@ -45,6 +45,8 @@ impl FaultKind {
     pub const ZONE_UNSERVED: Self = Self(16);
     /// The hook of a public name fails on the node that runs it.
     pub const ZONE_HOOK_FAILED: Self = Self(17);
+    /// The engine has a subnet's bridge without its network, and refuses to create that. The subject is the subnet.
+    pub const SUBNET_BLOCKED: Self = Self(18);
 }
 
 /// One lasting fault in a node's header.

@@ -214,9 +214,8 @@ impl Network {
         if !takes_part(view) {
             return Placement::Outside;
         }
-        if let Some(address) =
-            previous.filter(|address| is_in_own_subnet(view, *address)).or_else(|| self.take(view, now))
-        {
+        let kept = previous.filter(|it| is_in_own_subnet(view, *it) && !subnets::is_blocked(view, subnet_of(*it)));
+        if let Some(address) = kept.or_else(|| self.take(view, now)) {
             return Placement::At(address);
         }
         // The next update may have to claim another subnet.

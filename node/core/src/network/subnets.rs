@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::SubnetClaim;
+use dunlin_gossip::model::{FaultKind, SubnetClaim};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_network::{AddressBook, Pools, overlapping_route};
 use ipnet::Ipv4Net;
@@ -33,6 +33,14 @@ pub(super) struct Subnets {
     is_exhausted: bool,
 }
 
+/// True if this node's engine refuses to create a subnet's network. The node keeps its claim, because the stale bridge
+/// would hide that subnet from this host if another node took it.
+pub(super) fn is_blocked(view: &View, subnet: Ipv4Net) -> bool {
+    let header = view.nodes().get(&view.me()).and_then(|known| known.stated());
+    let mut faults = header.into_iter().flat_map(|header| &header.agent_faults);
+    faults.any(|fault| fault.kind == FaultKind::SUBNET_BLOCKED && fault.subject.parse() == Ok(subnet))
+}
+
 impl Subnets {
     /// Continues with the claims of the previous boot.
     pub(super) fn new(claims: Vec<SubnetClaim>) -> Self {
@@ -58,7 +66,12 @@ impl Subnets {
 
     /// The subnets from which new containers get addresses.
     pub(super) fn usable<'a>(&'a self, view: &'a View) -> impl Iterator<Item = Ipv4Net> + 'a {
-        self.owned(view).filter(|subnet| !self.unsettled.contains_key(subnet))
+        self.unblocked(view).filter(|subnet| !self.unsettled.contains_key(subnet))
+    }
+
+    /// The subnets that this node owns, and in which its engine can run containers.
+    fn unblocked<'a>(&'a self, view: &'a View) -> impl Iterator<Item = Ipv4Net> + 'a {
+        self.owned(view).filter(|subnet| !is_blocked(view, *subnet))
     }
 
     fn owned<'a>(&'a self, view: &'a View) -> impl Iterator<Item = Ipv4Net> + 'a {
@@ -101,11 +114,11 @@ impl Subnets {
         });
     }
 
-    /// Claims a free subnet if the node has none, or if all its subnets are full. The hash of the node's id sets the
-    /// search order.
+    /// Claims a free subnet if the node has none, or if all its subnets are full or blocked. The hash of the node's id
+    /// sets the search order.
     pub(super) fn claim(&mut self, context: &Context<'_>, pools: Pools, routes: &[Ipv4Net], effects: &mut Vec<Effect>) {
         let view = context.view;
-        if !self.is_full && self.owned(view).next().is_some() {
+        if !self.is_full && self.unblocked(view).next().is_some() {
             self.is_exhausted = false;
             return;
         }

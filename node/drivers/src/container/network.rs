@@ -118,6 +118,12 @@ impl Drivers {
 }
 
 impl NetworkLink {
+    /// The subnets that this host owns; none before the first map.
+    fn list_subnets(&self) -> Option<Vec<Ipv4Net>> {
+        let applied = self.applied.borrow();
+        Some(applied.as_ref()?.hosts.get(&self.node).map(|host| host.subnets.clone()).unwrap_or_default())
+    }
+
     /// Waits for an applied map that meets a condition.
     async fn wait_for(&self, is_met: impl Fn(&NetworkMap) -> bool) -> Result<Arc<NetworkMap>, String> {
         let mut applied = self.applied.clone();
@@ -180,29 +186,28 @@ impl Engine {
         Ok(())
     }
 
-    /// Creates the Docker network of this host's first subnet, if the host has one.
+    /// Creates the Docker network of this host's first usable subnet, if the host has one.
     pub(crate) async fn prepare_network(&self) -> Result<(), String> {
         let (Ok(link), Ok(docker)) = (self.link(), self.client()) else { return Ok(()) };
-        let map = link.applied.borrow().clone();
-        let Some(subnet) = map.and_then(|map| map.hosts.get(&link.node)?.subnets.first().copied()) else {
-            return Ok(());
-        };
+        let blocked = self.faults.list_subjects(FaultKind::SUBNET_BLOCKED);
+        let mut own = link.list_subnets().into_iter().flatten();
+        let Some(subnet) = own.find(|subnet| !blocked.contains(&subnet.to_string())) else { return Ok(()) };
         self.provide_network(&docker, subnet).await.map(drop)
     }
 
-    /// Tries again to replace the networks that predate an upgrade of the engine. That works once they are empty.
-    pub(crate) async fn renew_outdated_networks(&self) {
+    /// Tries again to create the networks that are outdated or blocked. An outdated one can go once it is empty.
+    pub(crate) async fn retry_faulty_networks(&self) {
         let (Ok(link), Ok(docker)) = (self.link(), self.client()) else { return };
-        let Some(map) = link.applied.borrow().clone() else { return };
-        let own = map.hosts.get(&link.node).into_iter().flat_map(|host| &host.subnets);
-        let own: Vec<Ipv4Net> = own.copied().collect();
-        for subject in self.faults.list_subjects(FaultKind::NETWORK_OUTDATED) {
-            let Some(subnet) = subject.parse().ok().filter(|subnet| own.contains(subnet)) else {
-                self.faults.clear(FaultKind::NETWORK_OUTDATED, &subject);
-                continue;
-            };
-            if let Err(why) = self.provide_network(&docker, subnet).await {
-                tracing::debug!(why, "cannot replace an outdated network");
+        let Some(own) = link.list_subnets() else { return };
+        for kind in [FaultKind::NETWORK_OUTDATED, FaultKind::SUBNET_BLOCKED] {
+            for subject in self.faults.list_subjects(kind) {
+                let Some(subnet) = subject.parse().ok().filter(|subnet| own.contains(subnet)) else {
+                    self.faults.clear(kind, &subject);
+                    continue;
+                };
+                if let Err(why) = self.provide_network(&docker, subnet).await {
+                    tracing::debug!(why, "cannot replace a faulty network");
+                }
             }
         }
     }
@@ -234,12 +239,21 @@ impl Engine {
         };
         let is_outdated = needs_mode && !is_missing;
         self.faults.record(FaultKind::NETWORK_OUTDATED, &subnet.to_string(), is_outdated.then_some(OUTDATED));
+        let bridge = link.tag.bridge(subnet);
         if is_missing {
             self.check_for_network().await.map_err(|why| format!("{why}; restart the agent with --network off"))?;
-            call(docker.create_network(network_request(link, subnet, needs_mode))).await.map_err(refused)?;
+            if let Err(error) = call(docker.create_network(network_request(link, subnet, needs_mode))).await {
+                // Docker stores a new network's bridge first. After a power cut in between, it restores that bridge
+                // at each start, and no request can remove it.
+                if status(&error).is_some() && dunlin_host::interface_address(&bridge).is_some() {
+                    self.faults.raise(FaultKind::SUBNET_BLOCKED, &subnet.to_string(), describe_error(&error));
+                }
+                return Err(refused(error));
+            }
         }
+        self.faults.clear(FaultKind::SUBNET_BLOCKED, &subnet.to_string());
+
         // Containers on a new bridge would not be isolated from each other until the firewall's next check.
-        let bridge = link.tag.bridge(subnet);
         let filter = move || dunlin_firewall::filter_bridge(&bridge).map_err(std::io::Error::other);
         blocking(filter).await.map_err(|error| error.to_string())?;
         *checked = Some((subnet, Instant::now()));

@@ -104,6 +104,8 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         |reason, kind, what: &str| ProblemRow::new(reason, kind, subject.clone(), format!("{what}: {detail}"));
     let row = match *kind {
         FaultKind::DUPLICATE_NODE | FaultKind::LOGIN_REJECTED | FaultKind::REPLICA_UNREACHABLE => return None,
+        // The node uses another subnet, so an operator has nothing to do.
+        FaultKind::SUBNET_BLOCKED => return None,
         FaultKind::API_CLOSED => of_node(&ProblemReason::ApiClosed, "does not serve the API over TLS"),
         FaultKind::DNS_FAILED => of_node(&ProblemReason::DnsFailed, &format!("its DNS fails for {subject}")),
         FaultKind::CERTIFICATE_STUCK => of_node(&ProblemReason::NodeCertificateStuck, "cannot change its certificate"),

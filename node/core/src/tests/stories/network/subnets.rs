@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::Mode;
+use dunlin_gossip::model::{FaultKind, Mode};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::Kind;
 use dunlin_network::{HostPlan, Pools, subnet_of};
@@ -17,7 +17,7 @@ use super::{
 use crate::contract::{Ack, NetworkEvent, RejectionKind, Request};
 use crate::query;
 use crate::tests::stories::cluster::{Cluster, id, key};
-use crate::tests::stories::{refused, written};
+use crate::tests::stories::{agent_faults, refused, written};
 
 #[test]
 fn cluster_without_network_writes_no_network_records() {
@@ -58,6 +58,20 @@ fn node_that_has_not_copied_the_cluster_chooses_no_pools() {
     assert_eq!(count_records(&cluster, 1, Kind::NETWORK_POOLS), 0);
     cluster.cut.clear();
     cluster.until("it has a subnet", 60, |f| subnets(f, 1).len() == 1);
+}
+
+#[test]
+fn node_keeps_a_subnet_that_its_engine_refuses_and_uses_another() {
+    let mut cluster = cluster_with_network(1);
+    cluster.until("it has a subnet", 5, |f| subnets(f, 0).len() == 1);
+    let blocked = subnets(&cluster, 0)[0];
+    agent_faults::report(&mut cluster, 0, &[(FaultKind::SUBNET_BLOCKED, &blocked.to_string())]);
+    cluster.until("it has two subnets", 5, |f| subnets(f, 0).len() == 2);
+
+    cluster.deploy(0, &[("web", containers(1))]);
+    cluster.until("the container is reachable", 10, |f| is_reachable(f, "web", 1));
+    assert!(subnets(&cluster, 0).contains(&blocked));
+    assert!(addresses(&cluster, "web").iter().all(|address| !blocked.contains(address)));
 }
 
 #[test]
