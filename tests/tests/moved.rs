@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 
 use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
 use dunlin_tests::env::{has_namespaces, skip_test};
@@ -137,6 +138,11 @@ fn agent_that_starts_before_its_host_has_an_address_moves_there() {
     };
     wait_until_shown(1, Ipv4Addr::LOCALHOST);
 
+    // IPv6 comes first, and lasts for several polls of the agent.
+    let network = cluster.network.as_ref().expect("a network");
+    network.run_on(1, &["ip", "address", "add", "fd00::2/64", "dev", &network.device(1), "nodad"]);
+    network.run_on(1, &["ip", "-6", "route", "add", "default", "dev", &network.device(1)]);
+    std::thread::sleep(Duration::from_secs(6));
     change_address(&cluster, 1, "add", address);
     wait_until_shown(1, address);
     wait_until_shown(0, address);

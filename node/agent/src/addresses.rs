@@ -155,8 +155,16 @@ async fn find_successor(settings: &Settings, bound: SocketAddr, at: IpAddr, besi
 /// Returns the address that a new agent would choose, once the host has a network. After a power cut, a host often
 /// boots before its DHCP server.
 async fn find_network_address(settings: &Settings, bound: SocketAddr) -> Option<IpAddr> {
-    let chosen = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), None).await.ip();
-    Some(chosen).filter(|chosen| !chosen.is_loopback() && !dunlin_host::is_link_local(*chosen))
+    let mut seed = None;
+    let resolve = async {
+        seed = setup::resolve(&settings.join).await;
+        seed
+    };
+    let chosen = setup::still_reached_at(settings, bound, resolve, None).await.ip();
+
+    // A router announces IPv6 sooner than DHCP answers, and the node would stay in the family that it moves to.
+    let is_of_seeds_family = chosen.is_ipv4() == seed.is_none_or(|seed| seed.is_ipv4());
+    (is_of_seeds_family && !chosen.is_loopback() && !dunlin_host::is_link_local(chosen)).then_some(chosen)
 }
 
 #[cfg(test)]
