@@ -45,7 +45,8 @@ pub(super) fn plan_upkeep(view: Option<&View>, disk: &Inventory, wall: Wall, nee
 }
 
 pub(super) fn make_room(view: &View, disk: &Inventory) -> Option<Operation> {
-    let point = disk.history.ages.choose_for_room(&disk.history.points).filter(|it| !must_stay(view, disk, it))?;
+    let chosen = disk.history.ages.choose_for_room(&disk.history.points, |it| view.is_restoring_from(&it.id));
+    let point = chosen.filter(|it| !must_stay(view, disk, it))?;
     delete([point.id.clone()].into(), Cause::NoRoom)
 }
 
@@ -201,13 +202,13 @@ mod tests {
         view
     }
 
-    /// A disk with the hourly points "0" to "2", which this host has kept for `hours`.
+    /// A disk with the hourly points "0" to "3", which this host has kept for `hours`.
     fn disk_after(hours: u64) -> Inventory {
         let mut disk = Inventory { has_files: true, ..Inventory::default() };
         let HeldHistory { points, ages, .. } = &mut disk.history;
-        for hour in 0..3 + hours {
+        for hour in 0..4 + hours {
             let now = Wall(hour * HOUR_MS);
-            if hour < 3 {
+            if hour < 4 {
                 points.push(Point { id: alloc::format!("{hour}"), ..Point::new(now, PointKind::Hourly) });
             }
             *ages = ages.advance(points, true, now);
@@ -217,16 +218,17 @@ mod tests {
 
     #[test]
     fn source_of_a_restore_expires_only_after_the_restore_has_failed() {
-        let expiry = Operation::DeletePoints(["1".into()].into(), Cause::Expired);
-        let plan = |state| plan_upkeep(Some(&view_with_restore(state)), &disk_after(48), Wall(51 * HOUR_MS), false);
-        assert!(!plan(MoveState::Wanted).contains(&expiry));
-        assert!(plan(MoveState::Failed("no room".into())).contains(&expiry));
+        let expiry =
+            |ids: &[&str]| Operation::DeletePoints(ids.iter().map(|id| (*id).into()).collect(), Cause::Expired);
+        let plan = |state| plan_upkeep(Some(&view_with_restore(state)), &disk_after(48), Wall(52 * HOUR_MS), false);
+        assert!(plan(MoveState::Wanted).contains(&expiry(&["2"])));
+        assert!(plan(MoveState::Failed("no room".into())).contains(&expiry(&["1", "2"])));
     }
 
     #[test]
-    fn full_disk_keeps_the_source_of_a_restore() {
+    fn full_disk_keeps_the_source_of_a_restore_and_deletes_the_next_point() {
         let plan = |state| make_room(&view_with_restore(state), &disk_after(0));
-        assert_eq!(plan(MoveState::Wanted), None);
+        assert_eq!(plan(MoveState::Wanted), Some(Operation::DeletePoints(["2".into()].into(), Cause::NoRoom)));
         assert_eq!(plan(MoveState::Withdrawn), Some(Operation::DeletePoints(["1".into()].into(), Cause::NoRoom)));
     }
 }

@@ -90,9 +90,14 @@ impl Ages {
 
     /// The point to delete when the disk is full. The history gets thinner, and never shorter: the oldest and the
     /// newest point stay, and so does each that has stood for two days.
-    pub(super) fn choose_for_room<'a>(&self, points: &'a [Point]) -> Option<&'a Point> {
+    pub(super) fn choose_for_room<'a>(
+        &self,
+        points: &'a [Point],
+        is_in_use: impl Fn(&Point) -> bool,
+    ) -> Option<&'a Point> {
         let hourly = self.list_hourly(points);
         let brief = hourly.windows(2).skip(1).filter(|pair| self.of(pair[0]) - self.of(pair[1]) < 2 * DAY);
+        let brief = brief.filter(|pair| !is_in_use(pair[0]));
         let (before_deletions, regular): (Vec<&Point>, Vec<&Point>) =
             brief.map(|pair| pair[0]).partition(|point| point.precedes_deletion || point.precedes_boot);
 

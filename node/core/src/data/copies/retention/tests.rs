@@ -45,7 +45,7 @@ impl Standby {
     }
 
     fn fill_disk(&mut self) {
-        while let Some(dropped) = self.ages.choose_for_room(&self.points).cloned() {
+        while let Some(dropped) = self.ages.choose_for_room(&self.points, |_| false).cloned() {
             self.points.retain(|point| *point != dropped);
         }
     }
