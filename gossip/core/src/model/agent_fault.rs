@@ -1,4 +1,4 @@
-//! The lasting faults that an agent has found and cannot mend. No placement depends on them.
+//! The lasting faults that an agent has found and cannot mend. No choice of a node depends on them.
 
 use alloc::string::String;
 

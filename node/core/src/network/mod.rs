@@ -149,6 +149,11 @@ fn is_in_own_subnet(view: &View, address: Ipv4Addr) -> bool {
     view.addressing().owns(view.me(), subnet_of(address))
 }
 
+/// True if this node's engine can give a container this address.
+fn is_usable(view: &View, address: Ipv4Addr) -> bool {
+    is_in_own_subnet(view, address) && !subnets::is_blocked(view, subnet_of(address))
+}
+
 impl Network {
     /// Starts with the subnets that the previous boot claimed.
     pub(crate) fn new(claims: Vec<SubnetClaim>) -> Self {
@@ -214,7 +219,7 @@ impl Network {
         if !takes_part(view) {
             return Placement::Outside;
         }
-        let kept = previous.filter(|it| is_in_own_subnet(view, *it) && !subnets::is_blocked(view, subnet_of(*it)));
+        let kept = previous.filter(|address| is_usable(view, *address));
         if let Some(address) = kept.or_else(|| self.take(view, now)) {
             return Placement::At(address);
         }
@@ -289,7 +294,7 @@ impl Network {
         let view = context.view;
         let now = context.now;
         let runs = |alloc, attempt| containers.get(&alloc).is_some_and(|it| it.is_movable && it.attempt == attempt);
-        self.moves.prune(runs, |address| is_in_own_subnet(view, address), now);
+        self.moves.prune(runs, |address| is_usable(view, address), now);
         let mut used: BTreeSet<Ipv4Addr> = self.moves.addresses().collect();
         for (alloc, container) in containers {
             let Some(address) = container.address else { continue };

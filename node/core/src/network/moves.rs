@@ -51,14 +51,14 @@ impl Moves {
         self.all.values().map(|of| of.due).min()
     }
 
-    /// Drops the moves of containers that no longer run, and due moves whose target address is in a lost subnet.
+    /// Drops the moves of containers that no longer run, and due moves whose address is in a lost or blocked subnet.
     pub(super) fn prune(
         &mut self,
         runs: impl Fn(AllocId, u32) -> bool,
-        is_in_own_subnet: impl Fn(Ipv4Addr) -> bool,
+        is_usable: impl Fn(Ipv4Addr) -> bool,
         now: Instant,
     ) {
-        self.all.retain(|alloc, of| runs(*alloc, of.attempt) && (is_in_own_subnet(of.address) || of.due > now));
+        self.all.retain(|alloc, of| runs(*alloc, of.attempt) && (is_usable(of.address) || of.due > now));
     }
 
     /// Sends the driver a command for each move that is due.

@@ -18,6 +18,7 @@ use crate::query::SubjectKind;
 use crate::registries::logins;
 use crate::text::{listed, node_name};
 use crate::view::View;
+use crate::view::network::subnet_claims;
 
 /// The problems that the agents of all nodes report.
 pub(in crate::query) fn of_agents(node: &Node) -> Vec<ProblemRow> {
@@ -94,6 +95,13 @@ fn of_duplicates(view: &View, faults: &[(NodeId, &AgentFault)]) -> Vec<ProblemRo
     rows.into_values().collect()
 }
 
+/// True if a node claims more subnets than its engine refuses.
+fn has_unblocked_subnet(view: &View, id: NodeId) -> bool {
+    let header = view.nodes().get(&id).and_then(|known| known.stated());
+    let faults = header.into_iter().flat_map(|header| &header.agent_faults);
+    subnet_claims(header).len() > faults.filter(|fault| fault.kind == FaultKind::SUBNET_BLOCKED).count()
+}
+
 /// The problem of one fault. None for the kinds that are part of other rows.
 fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
     let AgentFault { kind, subject, detail, since } = fault;
@@ -104,8 +112,10 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         |reason, kind, what: &str| ProblemRow::new(reason, kind, subject.clone(), format!("{what}: {detail}"));
     let row = match *kind {
         FaultKind::DUPLICATE_NODE | FaultKind::LOGIN_REJECTED | FaultKind::REPLICA_UNREACHABLE => return None,
-        // The node uses another subnet, so an operator has nothing to do.
-        FaultKind::SUBNET_BLOCKED => return None,
+        FaultKind::SUBNET_BLOCKED if has_unblocked_subnet(view, id) => return None,
+        FaultKind::SUBNET_BLOCKED => {
+            of_node(&ProblemReason::AgentFault, &format!("cannot use {subject}, and finds no other subnet"))
+        }
         FaultKind::API_CLOSED => of_node(&ProblemReason::ApiClosed, "does not serve the API over TLS"),
         FaultKind::DNS_FAILED => of_node(&ProblemReason::DnsFailed, &format!("its DNS fails for {subject}")),
         FaultKind::CERTIFICATE_STUCK => of_node(&ProblemReason::NodeCertificateStuck, "cannot change its certificate"),

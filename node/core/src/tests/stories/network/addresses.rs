@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::model::{
-    Affinity, Attachment, ContainerOption, NetworkName, NetworkRef, Peer, PortSpec, Protocol, Service, WaveSize, Waves,
+    Affinity, Attachment, ContainerOption, FaultKind, NetworkName, NetworkRef, Peer, PortSpec, Protocol, Service,
+    WaveSize, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::Kind;
@@ -11,12 +12,12 @@ use dunlin_network::{Location, PortAlias, Readiness};
 
 use super::{
     TIMEOUT, add, addresses, call, cidr, cluster_with_network, cluster_without_network, containers, containers_with,
-    count_records, events, is_reachable, map, restart, restart_with_network, skip_hours, virtual_address,
+    count_records, events, is_reachable, map, restart, restart_with_network, skip_hours, subnets, virtual_address,
 };
 use crate::contract::{Ack, Exit, NetworkEvent, Request};
 use crate::query;
 use crate::tests::stories::cluster::{Cluster, id, key, service, stack};
-use crate::tests::stories::written;
+use crate::tests::stories::{agent_faults, written};
 
 fn in_internal_network(mut service: Service, name: &str) -> Service {
     let network = NetworkRef::Own(name.to_string());
@@ -96,6 +97,22 @@ fn failed_move_is_retried_with_growing_waits() {
     assert_eq!(cluster.ps(0)[0].network_address, None, "the record waits for the driver");
     cluster.hosts[0].refuses_attach = false;
     cluster.until("it is attached", 10, |f| is_reachable(f, "web", 1));
+}
+
+#[test]
+fn move_into_a_blocked_subnet_goes_to_another() {
+    let mut cluster = cluster_without_network(1);
+    cluster.deploy(0, &[("web", containers(1))]);
+    cluster.until("it runs", 5, |f| f.is_up("web", 1));
+    cluster.hosts[0].refuses_attach = true;
+    restart_with_network(&mut cluster, 0);
+    cluster.run(Duration::from_secs(3));
+
+    let blocked = subnets(&cluster, 0)[0];
+    agent_faults::report(&mut cluster, 0, &[(FaultKind::SUBNET_BLOCKED, &blocked.to_string())]);
+    cluster.hosts[0].refuses_attach = false;
+    cluster.until("it is attached", 20, |f| is_reachable(f, "web", 1));
+    assert!(addresses(&cluster, "web").iter().all(|address| !blocked.contains(address)));
 }
 
 #[test]

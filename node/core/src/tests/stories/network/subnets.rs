@@ -75,6 +75,19 @@ fn node_keeps_a_subnet_that_its_engine_refuses_and_uses_another() {
 }
 
 #[test]
+fn blocked_subnet_is_a_problem_only_if_no_other_is_free() {
+    for (pool, expected) in [("10.8.0.0/23", 1), ("10.8.0.0/22", 0)] {
+        let mut cluster = cluster_within(1, Some(pool));
+        cluster.until("it has a subnet", 5, |f| subnets(f, 0).len() == 1);
+        let blocked = subnets(&cluster, 0)[0].to_string();
+        agent_faults::report(&mut cluster, 0, &[(FaultKind::SUBNET_BLOCKED, &blocked)]);
+        cluster.run(Duration::from_secs(5));
+        let rows = query::problems(cluster.hosts[0].node.as_ref().expect("an agent"), cluster.wall());
+        assert_eq!(rows.iter().filter(|row| row.text.contains(&blocked)).count(), expected, "{pool}: {rows:?}");
+    }
+}
+
+#[test]
 fn node_skips_subnets_that_overlap_its_routes() {
     let mut cluster = cluster_without_network(1);
     cluster.hosts[0].routes.wished_pool = Some(cidr("10.8.0.0/21"));
