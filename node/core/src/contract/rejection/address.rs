@@ -36,7 +36,7 @@ rejections! {
                 remedy("nodes need this version and the service network; see `dunlin network hosts`"),
             OutsideSubnets { address: IpAddr, subnets: String } =>
                 error("{address} is in no subnet of the nodes ({subnets})")
-                remedy("choose one in those; on rented servers, add a name (in.example.com), or give --routed and --hook"),
+                remedy("choose an address in a listed subnet; on rented servers, add a name, or give --routed and --hook"),
             NoNodeMeets { address: IpAddr } =>
                 error("no node that could hold {address} meets the constraints")
                 remedy("correct --on, or label the nodes first"),
