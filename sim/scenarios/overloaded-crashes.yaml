@@ -13,5 +13,5 @@ timeline:
   - {at: 20s, scale: {service: web, replicas: 140}}
   - {at: 25s, crash-hosts: 5%}
 settle: 150s
-limits: {surplus-moves: 70%, false-positives: 0}
+limits: {surplus-moves: 14, false-positives: 0}
 end: 200s
