@@ -264,6 +264,7 @@ impl StackWait {
             }
             replicas.push(row.base.clone());
         }
+        open.extend(find_missing_replicas(lasting.into_values(), &replicas));
         Ok(Progress { open, monitor: longest, replicas, open_jobs, first_starts })
     }
 
@@ -387,6 +388,30 @@ fn pending_rollout(rollout: &RolloutRow) -> Result<Option<Pending>, Failure> {
     }))
 }
 
+/// Returns a condition for each rollout that says it is done although `replicas` show otherwise.
+///
+/// The rollouts are read first, so a replica may have crashed since. [`Uptimes`] ignores a replica that is down, so
+/// nothing else would keep the wait open.
+fn find_missing_replicas<'a>(
+    rollouts: impl Iterator<Item = &'a RolloutRow>,
+    replicas: &[AllocationRow],
+) -> Vec<Pending> {
+    // A rollout also counts a replica that has exited successfully.
+    let mut updated: BTreeMap<&str, usize> = BTreeMap::new();
+    for row in replicas.iter().filter(|row| row.ready || row.phase() == Some(Phase::Exited)) {
+        *updated.entry(&row.service).or_default() += 1;
+    }
+
+    let mut open = Vec::new();
+    for rollout in rollouts.filter(|rollout| rollout.updated >= rollout.replicas) {
+        let count = updated.get(rollout.service.as_str()).copied().unwrap_or(0);
+        if count < rollout.replicas {
+            open.push(Pending { text: format!("{} {count}/{} ready", rollout.service, rollout.replicas), see: "ps" });
+        }
+    }
+    open
+}
+
 /// Describes the stack's first wave, or the full deploy after it if this node has not received all of that yet.
 ///
 /// # Errors
@@ -428,6 +453,31 @@ mod tests {
 
     fn wait_for_web(monitor: Duration) -> StackWait {
         StackWait::of_services("s", [("s/web".to_owned(), monitor)].into())
+    }
+
+    /// Counts the open conditions if the rollout of `s/web` says that two replicas are done, and the second one
+    /// has this state.
+    fn count_open(phase: &str, is_ready: bool) -> usize {
+        let rollout = json!({"service": "s/web", "state": "done", "updated": 2, "replicas": 2});
+        let first = json!({"replica": "s/web.1", "service": "s/web", "phase": "running", "ready": true});
+        let second = json!({"replica": "s/web.2", "service": "s/web", "phase": phase, "ready": is_ready});
+        let rows = Rows {
+            stack: None,
+            services: read_lenient(&json!([{"service": "s/web", "kind": "service"}])),
+            rollouts: [("s/web".to_owned(), read_lenient(&rollout))].into(),
+            allocations: read_lenient(&json!([first, second])),
+        };
+        let progress = wait_for_web(Duration::ZERO).check(&rows, &WrittenBody::default());
+        progress.expect("no failure").open.len()
+    }
+
+    #[test]
+    fn wait_goes_on_if_a_replica_is_down_after_its_rollout_was_read_as_done() {
+        assert_eq!(count_open("running", true), 0);
+        assert_eq!(count_open("exited", false), 0);
+        for phase in ["pending", "starting", "unhealthy", "lost"] {
+            assert_eq!(count_open(phase, false), 1, "{phase}");
+        }
     }
 
     #[test]
