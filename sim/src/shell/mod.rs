@@ -17,7 +17,7 @@ mod start;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use dunlin_core::contract::{Exit, Input, NodeConfig, Outputs};
+use dunlin_core::contract::{DriverEvent, Exit, Input, NodeConfig, Outputs};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::ClusterId;
@@ -452,8 +452,10 @@ impl World {
         self.effects(no, 0, effects);
         let Some(event) = event else { return };
         let host = &self.hosts[no as usize];
-        if host.paused_until > self.now {
-            // The report waits in the agent's backlog, because the pause may end early.
+        // A driver reports pauses and thaws in their order, and the core believes the last report.
+        let must_queue = matches!(event, DriverEvent::Paused { .. }) && !host.backlog.is_empty();
+        if must_queue || host.paused_until > self.now {
+            // The report waits in the agent's backlog, because the agent's pause may end early.
             self.queue.push(self.now, Event::Report { host: no, boot: host.boot, event });
         } else {
             self.feed(no, Input::Driver(event));

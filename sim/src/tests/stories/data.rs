@@ -1,5 +1,7 @@
 //! Data with a standby: the cases that random runs seldom reach.
 
+use dunlin_gossip::wire::WireVersion;
+
 use crate::scenario::DataOrder;
 use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story, ms};
 
@@ -265,5 +267,22 @@ stories! {
             .at("122043ms").order(Order::Data(DataOrder::NameStandby), [3])
             .at("340s")
             .settle("160s", [0, 1, 2, 3])
+    }
+
+    /// The reports of the pause wait for the agent. If that of the thaw overtook them, the home would arm the group
+    /// without a guard.
+    home_whose_agent_hangs_during_a_pause_has_a_guard_afterwards {
+        Story::cluster(3).seed(4).start(Start::Running).service(DB)
+            .at("1s").order(Order::Data(DataOrder::NameStandby), [0])
+            .at("1100ms").order(Order::Drain(None), [0])
+            .at("1200ms").inject(HostFault::Pause(ms(9621)), [0])
+            .at("32500ms").order(Order::Data(DataOrder::Protect), [1])
+            .at("32600ms").order(Order::Data(DataOrder::FailOver), [1])
+            .at("32700ms").inject(HostFault::Pause(ms(57326)), [1])
+            .at("67800ms").crash(Crash::Agents, [1])
+            .at("67900ms").restart_as(WireVersion::NEXT, [1])
+            .at("109900ms").inject(HostFault::Pause(ms(28004)), [1])
+            .at("150s").order(Order::Undrain, [0])
+            .settle("160s", [])
     }
 }
