@@ -83,7 +83,7 @@ impl Protector {
             feeds: BTreeMap::new(),
             attempts: 0,
             excluded: own.flat_map(|group| group.excluded.clone()).collect_map(),
-            old_data: OldDataKeeper::default(),
+            old_data: OldDataKeeper::new(view),
             writing: None,
             updated_at: now,
             due: None,

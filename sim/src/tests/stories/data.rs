@@ -285,4 +285,25 @@ stories! {
             .at("150s").order(Order::Undrain, [0])
             .settle("160s", [])
     }
+
+    /// Host 2 is the home for a few seconds, and makes no cut. So the data in its snapshot has no mark.
+    unmarked_old_data_that_returns_with_a_snapshot_is_listed {
+        Story::cluster(3).start(Start::Running).service(DB)
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("15s").cut(Cut::Clog, [2])
+            .at("20s").order(Order::Data(DataOrder::Move), [1])
+            .at("28s").crash(Crash::Hosts, [1])
+            .at("29s").heal([2])
+            .at("34s").order(Order::Data(DataOrder::NameStandby), [0])
+            .at("35s").order(Order::Data(DataOrder::SetHome), [2])
+            .at("36s").restart(DiskState::Kept, [1])
+            .at("39s").inject(HostFault::SaveDisk, [2])
+            .at("40s").crash(Crash::Hosts, [2])
+            .at("47s").order(Order::Data(DataOrder::SetHome), [0])
+            .at("50s").restart(DiskState::Kept, [2])
+            .at("51s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("150s").crash(Crash::Hosts, [2])
+            .at("155s").restart(DiskState::Old, [2])
+            .settle("200s", [])
+    }
 }

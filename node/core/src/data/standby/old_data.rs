@@ -225,11 +225,19 @@ pub(super) struct OldDataKeeper {
     stuck: BTreeMap<GroupId, StuckCopy>,
     /// The folders with files of their own that the shell has renamed since the last update.
     renamed: Vec<String>,
-    /// The data that the shell has found, and that no record explains. True if it was so in the report before, too.
+    /// The data that is on this host, and that no record may explain. True if it gets a record at the next update: the
+    /// shell has reported it twice, or this node was its home at the boot.
     strays: BTreeMap<VolumeName, bool>,
 }
 
 impl OldDataKeeper {
+    /// Suspects the data whose home this node is by the records on its disk, because that disk may have returned to a
+    /// snapshot. The shell finds only data with a mark, and data gets that with its first cut.
+    pub(super) fn new(view: &View) -> Self {
+        let own = view.volumes_on(view.me()).filter(|(_, home)| !home.vacant);
+        Self { strays: own.map(|(name, _)| (name.clone(), true)).collect(), ..Self::default() }
+    }
+
     pub(super) fn on_report(&mut self, id: OldDataId, outcome: OldDataOutcome) {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.is_running = false;
