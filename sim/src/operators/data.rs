@@ -227,7 +227,7 @@ impl World {
         let group = node.view().group_of(volume);
         let is_diverged = group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_)));
         let is_missing = store.is_none_or(|store| store.is_sealed(volume) || !store.places.contains_key(volume));
-        let fallback = || set_home(volume.clone(), if store.is_some() { home } else { node.view().me() });
+        let fallback = || set_home(volume.clone(), if store.is_some() { home } else { self.choose_home(at, volume) });
         // A promotion is refused if the copy lacks another member.
         let is_whole = |request: &Request| {
             let Request::Promote(promotion) = request else { return false };
@@ -236,6 +236,12 @@ impl World {
             })
         };
         (is_diverged || is_missing).then(|| self.promotion(at, volume, true).filter(is_whole).unwrap_or_else(fallback))
+    }
+
+    /// The next home of a volume whose home is lost: a node with old data of it, or else the node that is asked.
+    fn choose_home(&self, at: HostNo, volume: &VolumeName) -> NodeId {
+        let former = self.survey(at).find(|(_, no)| self.store(*no).places.contains_key(volume));
+        former.map_or(self.hosts[at as usize].id, |(node, _)| node)
     }
 }
 

@@ -306,4 +306,21 @@ stories! {
             .at("155s").restart(DiskState::Old, [2])
             .settle("200s", [])
     }
+
+    /// The standby is the former home, which had no room to put its data away, and so has no copy to promote.
+    operator_returns_to_the_former_home_once_the_new_one_is_lost {
+        Story::cluster(3).start(Start::Running).service(DB)
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("15s").cut(Cut::Clog, [2])
+            .at("20s").order(Order::Data(DataOrder::Move), [1])
+            .at("26s").order(Order::Data(DataOrder::NameStandby), [0])
+            .at("28s").inject(HostFault::FillDisk, [0])
+            .at("29s").heal([2])
+            .at("110s").crash(Crash::Hosts, [1])
+            .at("115s").restart(DiskState::Lost, [1])
+            .at("116s").inject(HostFault::FreeDisk, [0])
+            .at("130s").order(Order::Data(DataOrder::Repair), [2])
+            .at("160s").order(Order::Data(DataOrder::Repair), [2])
+            .settle("200s", [])
+    }
 }
