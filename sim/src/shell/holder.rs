@@ -217,8 +217,16 @@ impl World {
             }
             Operation::Unseal(order) => store.unseal(group, order),
             Operation::Install(name) => store.install(name),
-            Operation::ForgetCut | Operation::Clear => {
+            Operation::ForgetCut => {
                 store.copies.remove(&group);
+            }
+            Operation::Clear => {
+                // A withdrawn order deletes the copy that it has built. No node can know that the original's disk has
+                // not just been lost.
+                let cut = store.copies.remove(&group);
+                if cut.is_some_and(|cut| cut.protected.is_empty()) && !self.data.losses.is_empty() {
+                    before = store.versions().collect();
+                }
             }
             Operation::Release(name) => {
                 store.places.remove(&name);

@@ -323,4 +323,23 @@ stories! {
             .at("160s").order(Order::Data(DataOrder::Repair), [2])
             .settle("200s", [])
     }
+
+    /// The home has returned to a snapshot. Its copy of the point is then all that is left of the later writes.
+    restore_can_be_cancelled_after_the_host_of_its_point_is_lost {
+        (0..10).try_for_each(|seed| {
+            Story::cluster(3).seed(seed).start(Start::Running).service(DB).faults_may_miss()
+                .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+                .at("10s").inject(HostFault::SaveDisk, [0])
+                .at("40s").crash(Crash::Hosts, [0])
+                .at("41s").restart(DiskState::Old, [0])
+                .at("60s").order(Order::Data(DataOrder::Restore), [2])
+                .at("60030ms").crash(Crash::Hosts, [0, 1])
+                .at("61s").restart(DiskState::Lost, [1])
+                .at("62s").order(Order::Data(DataOrder::Cancel), [2])
+                .at("63s").restart(DiskState::Kept, [0])
+                .at("90s").order(Order::Data(DataOrder::Repair), [2])
+                .at("120s").order(Order::Data(DataOrder::Repair), [2])
+                .settle("200s", [])
+        })
+    }
 }
