@@ -18,7 +18,7 @@ load:
   - {service: web, noise: 20%, requests: [{at: 0s, total: 500}, {at: 3600s, total: 500}]}
   - {service: worker, noise: 20%, cpu-milli: [{at: 0s, total: 1800}, {at: 3600s, total: 1800}]}
 timeline:
-  - {at: 400s, partition: 45%}
+  - {at: 400s, partition: zone-a}
   - {at: 1200s, heal: }
   - {at: 1600s, crash-hosts: zone-a}
   - {at: 2000s, restart: kept-disk}
