@@ -1,11 +1,13 @@
 //! Random faults and orders for the hosts that have data.
 
+use std::sync::Arc;
+
 use dunlin_core::contract::Input;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
 use crate::check::p13_failover;
-use crate::scenario::{Action, Crash, Cut, DataOrder, DiskState, HostFault, Order, Target};
+use crate::scenario::{Action, Count, Crash, Cut, DataOrder, DiskState, HostFault, Order, Target};
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
@@ -108,6 +110,17 @@ impl World {
             self.faults.count_effect(word);
         }
         self.crash_host(no);
+    }
+
+    /// Scales all services to zero, repairs the data, and scales them back.
+    pub(crate) fn repair_while_stopped(&mut self, at: HostNo) {
+        let host = || Target::Hosts(vec![at]);
+        for line in &Arc::clone(&self.scenario).services {
+            let scale = |replicas| Action::Scale { service: line.name.clone(), replicas, at: host() };
+            self.later(0, scale(Count::Fixed(0)));
+            self.later(10 * SECOND, scale(line.replicas));
+        }
+        self.later(5 * SECOND, Action::Order { how: Order::Data(DataOrder::Repair), hosts: host() });
     }
 
     /// Tells an agent that it is about to stop.

@@ -77,10 +77,7 @@ impl World {
                 self.data.stalled_restores.insert(no);
                 return self.faults.count_effect(word);
             }
-            DataOrder::CalmCopies => {
-                self.data.shaky.remove(&no);
-                return self.faults.count_effect(word);
-            }
+            DataOrder::CalmCopies => return self.faults.count_effect(word),
             DataOrder::HastenHistory => {
                 self.data.hastened_at.get_or_insert(self.now);
                 return self.faults.count_effect(word);
@@ -103,7 +100,13 @@ impl World {
             DataOrder::RollBack => Vec::from_iter(self.rollback(at)),
             DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
             DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
-            DataOrder::Repair => self.repairs(at),
+            DataOrder::Repair => {
+                let repairs = self.repairs(at);
+                if repairs.iter().any(|request| self.needs_stop(at, request)) {
+                    self.repair_while_stopped(at);
+                }
+                repairs
+            }
         };
         for request in requests {
             if let Request::Promote(promotion) = &request {
@@ -236,6 +239,16 @@ impl World {
             })
         };
         (is_diverged || is_missing).then(|| self.promotion(at, volume, true).filter(is_whole).unwrap_or_else(fallback))
+    }
+
+    /// True if a request keeps the diverged data of a home, and will be refused because a process runs with it.
+    fn needs_stop(&self, at: HostNo, request: &Request) -> bool {
+        let Request::SetVolumeHome { volume, node: Some(home), .. } = request else { return false };
+        let Some(home) = self.by_id.get(home) else { return false };
+        let group = self.ready_node(at).and_then(|node| node.view().group_of(volume));
+        let mut running = self.hosts[*home as usize].processes.all.values().filter(|process| process.runs());
+        group.is_some_and(|(_, group)| matches!(group.state, CopyState::Diverged(_)))
+            && running.any(|process| self.data.volumes_in(process).contains(volume))
     }
 
     /// The next home of a volume whose home is lost: a node with old data of it, or else the node that is asked.

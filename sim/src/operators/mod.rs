@@ -22,7 +22,7 @@ use crate::check::node_view::{rollout_order, taints};
 use crate::check::subjects::Subjects;
 use crate::check::{p2_unknown_kinds, p2_versions};
 use crate::operators::state::{Pending, WriteScope};
-use crate::scenario::{Count, Files, Order, PoisonStage, RolloutCommand, ServiceLine, WaveLine};
+use crate::scenario::{Count, DataOrder, Files, Order, PoisonStage, RolloutCommand, ServiceLine, WaveLine};
 use crate::world::World;
 use crate::world::event::{Event, Loop};
 use crate::world::host::Host;
@@ -138,6 +138,10 @@ impl World {
 
     /// Sends an order about a node to the next responsive host.
     pub(crate) fn order(&mut self, word: &'static str, how: &Order, about: HostNo) {
+        // This order ends a fault, so it needs no host that answers.
+        if matches!(how, Order::Data(DataOrder::CalmCopies)) {
+            self.data.shaky.remove(&about);
+        }
         let Some(at) = self.next_to_ask(about) else { return };
         let node = self.hosts[about as usize].id;
         let edit = match how {

@@ -23,6 +23,13 @@ fn at_each_step(tell: impl Fn(Story, &str) -> Result<(), String>) -> Result<(), 
     })
 }
 
+#[test]
+fn copies_calm_down_although_no_agent_answers() {
+    let story = start_armed(1).at("20s").order(Order::Data(DataOrder::ShakeCopies), [1]);
+    let story = story.at("21s").crash(Crash::Hosts, [0, 1, 2]).at("22s").order(Order::Data(DataOrder::CalmCopies), [1]);
+    assert!(story.at("23s").run_so_far().data.shaky.is_empty());
+}
+
 stories! {
     /// The unit of a VPN stops before the agent.
     standby_takes_over_when_a_shutdown_loses_its_link {
@@ -341,5 +348,21 @@ stories! {
                 .at("120s").order(Order::Data(DataOrder::Repair), [2])
                 .settle("200s", [])
         })
+    }
+
+    /// The home has lost its data and its standby, and runs on. The next standby has a copy that lacks a volume.
+    operator_stops_the_services_if_a_diverged_copy_cannot_be_promoted {
+        Story::cluster(4).start(Start::Running).service(DB)
+            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("20s").inject(HostFault::SaveDisk, [1])
+            .at("21s").order(Order::Data(DataOrder::NameStandby), [2])
+            .at("30s").order(Order::Data(DataOrder::AddVolume), [0])
+            .at("53s").order(Order::Data(DataOrder::Protect), [3])
+            .at("54s").crash(Crash::Hosts, [0, 1, 2])
+            .at("55s").restart(DiskState::EmptyMount, [0]).restart(DiskState::Old, [1]).restart(DiskState::Lost, [2])
+            .at("75s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("90s").order(Order::Data(DataOrder::Repair), [3])
+            .at("120s").order(Order::Data(DataOrder::Repair), [3])
+            .settle("200s", [])
     }
 }
