@@ -54,7 +54,9 @@ mod tests {
         let mut polls = 0;
         let _requests = agent(&dir, move |request| {
             let document = if request.starts_with("POST") {
-                json!({"services": ["a/web", "b/db"], "hlc": 7, "durable_on": ["n1"], "wanted": 1, "warnings": []})
+                // The write is so long after the replicas' start that they need no uptime.
+                let hlc = 1_u64 << 40;
+                json!({"services": ["a/web", "b/db"], "hlc": hlc, "durable_on": ["n1"], "wanted": 1, "warnings": []})
             } else if request.contains("services") {
                 json!([{"service": "a/web", "kind": "service"}, {"service": "b/db", "kind": "service"}])
             } else if request.contains("rollouts") {
@@ -63,6 +65,9 @@ mod tests {
                 let state = if polls < 5 { "done" } else { "rolled-back" };
                 let row = |service, state, monitor_ms| json!({"service": service, "state": state, "updated": 1, "replicas": 1, "monitor_ms": monitor_ms});
                 json!([row("a/web", "done", 0), row("b/db", state, 60_000)])
+            } else if request.contains("allocations") {
+                let row = |service| json!({"service": service, "phase": "running", "ready": true});
+                json!([row("a/web"), row("b/db")])
             } else {
                 json!([])
             };
