@@ -225,8 +225,8 @@ pub(super) struct OldDataKeeper {
     stuck: BTreeMap<GroupId, StuckCopy>,
     /// The folders with files of their own that the shell has renamed since the last update.
     renamed: Vec<String>,
-    /// The data that is on this host, and that no record may explain. True if it gets a record at the next update: the
-    /// shell has reported it twice, or this node was its home at the boot.
+    /// The data on this host that might lack a record. True if the next update decides that: the shell has reported it
+    /// twice, or this node was its home at the boot.
     strays: BTreeMap<VolumeName, bool>,
 }
 
@@ -234,7 +234,8 @@ impl OldDataKeeper {
     /// Suspects the data whose home this node is by the records on its disk, because that disk may have returned to a
     /// snapshot. The shell finds only data with a mark, and data gets that with its first cut.
     pub(super) fn new(view: &View) -> Self {
-        let own = view.volumes_on(view.me()).filter(|(_, home)| !home.vacant);
+        // Data outside a group may lie on a share, where this host sees the files of the new home.
+        let own = view.volumes_on(view.me()).filter(|(name, home)| !home.vacant && view.group_of(name).is_some());
         Self { strays: own.map(|(name, _)| (name.clone(), true)).collect(), ..Self::default() }
     }
 
@@ -265,10 +266,13 @@ impl OldDataKeeper {
         if planted(Bug::OverruledDataUnlisted) || planted(Bug::ReturnHidesWrites) {
             return;
         }
-        self.strays = names.into_iter().map(|name| (name.clone(), self.strays.contains_key(&name))).collect();
+        let found = names.into_iter().map(|name| (name.clone(), self.strays.contains_key(&name))).collect_map();
+        // The first update after a boot may come later than a report.
+        self.strays.retain(|_, is_confirmed| *is_confirmed);
+        self.strays.extend(found);
     }
 
-    /// Gives a record to old data that this node had put away, before its disk returned to a snapshot.
+    /// Gives a record to the old data that has returned with a snapshot of this node's disk.
     fn record_strays(&mut self, view: &View, batch: &mut Batch) {
         let me = view.me();
         self.strays.retain(|name, _| {
@@ -451,4 +455,54 @@ fn can_spare(view: &View, old: &OldData) -> bool {
         })
     };
     old.members.keys().all(is_in_use) && !planted(Bug::FullDiskKeepsOldData)
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::model::DataGroup;
+
+    use super::*;
+
+    const ME: NodeId = NodeId([1; 16]);
+    const OTHER: NodeId = NodeId([2; 16]);
+
+    /// A view in which `home` has the folder `/srv`. Its group lacks that folder unless `is_copied`.
+    fn view_with_home(home: NodeId, is_copied: bool) -> View {
+        let name = VolumeName("/srv".into());
+        let group = DataGroup {
+            generation: 1,
+            home,
+            members: is_copied.then(|| (name.clone(), Hlc(1))).into_iter().collect(),
+            excluded: [].into(),
+            standby: None,
+            state: CopyState::Copying,
+            former_standbys: [].into(),
+            lineages: [].into(),
+            concerns: [].into(),
+        };
+        let mut view = View::empty(ME);
+        view.set_home(&name, Some(Home::new(Hlc(1), home, None)));
+        view.copies.groups.set(GroupId(1), Some(group.into()));
+        view
+    }
+
+    /// The records that a keeper writes once it learns that the other node is the home.
+    fn count_records(mut keeper: OldDataKeeper) -> usize {
+        let mut batch = Batch::new();
+        keeper.record_strays(&view_with_home(OTHER, true), &mut batch);
+        batch.len()
+    }
+
+    #[test]
+    fn former_home_lists_only_data_that_was_in_its_group() {
+        assert_eq!(count_records(OldDataKeeper::new(&view_with_home(ME, true))), 1);
+        assert_eq!(count_records(OldDataKeeper::new(&view_with_home(ME, false))), 0, "it may lie on a share");
+    }
+
+    #[test]
+    fn former_home_lists_unmarked_data_after_a_report_of_other_data() {
+        let mut keeper = OldDataKeeper::new(&view_with_home(ME, true));
+        keeper.on_marked(vec![VolumeName("other".into())]);
+        assert_eq!(count_records(keeper), 1);
+    }
 }
