@@ -5,7 +5,7 @@ use dunlin_core::contract::Promotion;
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_core::{Node, query};
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MovedData, OldData, PointKind, VolumeName};
+use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MoveId, MovedData, OldData, PointKind, VolumeName};
 use dunlin_gossip::wire::{Kind, RecordId};
 
 use super::Broken;
@@ -44,6 +44,19 @@ pub(crate) fn check_change(world: &mut World, no: HostNo, before: Vec<Version>) 
     if let Some(version) = before.into_iter().find(|version| *version > 0 && !is_kept(*version)) {
         report(world, no, "destroyed", &format!("destroys the last copy of write {version}"));
     }
+}
+
+/// True if a host has a copy for a move or a restore, and cannot know that a fault has taken the original since: the
+/// node that has sent it still counts as up, or the order that names that node is gone.
+pub(crate) fn is_original_lost_unseen(world: &World, no: HostNo, group: GroupId) -> bool {
+    let Some(cut) = world.store(no).copies.get(&group).filter(|cut| cut.protected.is_empty()) else { return false };
+    let (Some(source), Some(node)) = (cut.source, world.hosts[no as usize].node.get()) else { return false };
+
+    // A host that loses its disk gets a new id.
+    let is_lost = world.by_id.get(&source).is_none_or(|host| world.data.losses.get(host) >= Some(&cut.at));
+    let orders = node.gossip().state().siblings(&RecordId::data_move(MoveId(group.0)));
+    let is_ordered = orders.iter().any(|record| record.payload().is_some());
+    is_lost && (node.view().is_up(source) || !is_ordered)
 }
 
 /// Checks that no process writes to data that is sent for the last time, saved or replaced.

@@ -331,6 +331,7 @@ impl World {
         let today = self.data.read_calendar(self.now);
         let mut cut = Cut {
             number,
+            source: Some(self.hosts[task.host as usize].id),
             at: self.now,
             seen: (same.map_or(today, |cut| cut.seen.0), today),
             saved_at: same.map_or(self.now, |cut| cut.saved_at),
@@ -433,7 +434,7 @@ impl World {
             MoveStep::Restore { since, point, transfer } if task.reported.is_none() => {
                 let holder = self.reach(no, point.node).ok_or_else(|| transient("timed out"))?;
                 let saved = self.store(holder).points.get(&point.id).ok_or_else(|| permanent("the point is gone"))?;
-                let mut cut = Cut::default();
+                let mut cut = Cut { source: Some(point.node), at: self.now, ..Cut::default() };
                 for name in transfer.roots.keys() {
                     let version = *saved.content.get(name).ok_or_else(|| permanent("the point lacks a volume"))?;
                     cut.members.insert(name.clone(), (*since, Files { version, mark: None }));

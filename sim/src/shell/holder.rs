@@ -188,6 +188,7 @@ impl World {
 
     fn apply_operation(&mut self, no: HostNo, group: GroupId, operation: Operation) {
         let now = self.data.read_calendar(self.now);
+        let is_excused = operation == Operation::Clear && p12_data::is_original_lost_unseen(self, no, group);
         let store = &mut self.hosts[no as usize].disk.data;
         let mut before: Vec<_> = store.versions().collect();
         match operation {
@@ -217,14 +218,9 @@ impl World {
             }
             Operation::Unseal(order) => store.unseal(group, order),
             Operation::Install(name) => store.install(name),
-            Operation::ForgetCut => {
+            Operation::ForgetCut | Operation::Clear => {
                 store.copies.remove(&group);
-            }
-            Operation::Clear => {
-                // A withdrawn order deletes the copy that it has built. No node can know that the original's disk has
-                // not just been lost.
-                let cut = store.copies.remove(&group);
-                if cut.is_some_and(|cut| cut.protected.is_empty()) && !self.data.losses.is_empty() {
+                if is_excused {
                     before = store.versions().collect();
                 }
             }

@@ -31,6 +31,8 @@ pub(crate) struct Files {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cut {
     pub(crate) number: u64,
+    /// The node that has sent it.
+    pub(crate) source: Option<NodeId>,
     pub(crate) at: Nanos,
     /// The first and the last moment of this state, by the calendar of histories.
     pub(crate) seen: (Wall, Wall),
@@ -218,7 +220,9 @@ impl Store {
             .filter_map(|(name, (since, it))| Some((name.clone(), (*since, it.mark.clone()?))));
         let point = Point { marks: marks.collect(), precedes_update, ..Point::new(cut.seen.1, kind) };
         let mut content = cut.content();
-        content.retain(|name, _| point.marks.contains_key(name));
+        if kind != PointKind::SetAside || !cut.protected.is_empty() {
+            content.retain(|name, _| point.marks.contains_key(name));
+        }
         let is_saved = self.points.values().any(|it| (it.group, it.point.kind, it.point.at) == (group, kind, point.at));
         if !content.is_empty() && (!is_saved || precedes_update.is_some()) {
             self.add_point(SavedPoint { group, point, is_of_places: false, content }, now);

@@ -153,7 +153,7 @@ coded_enum! {
         "not-backed-up" => NotBackedUp,
         /// A node cannot save a point of history.
         "history-failed" => HistoryFailed,
-        /// A former home or standby keeps writes that the data in use may lack.
+        /// A host keeps writes that the data in use may lack.
         "writes-set-aside" => WritesSetAside,
         /// A move of data has failed, and needs an operator.
         "move-failed" => MoveFailed,

@@ -26,7 +26,7 @@ use disk::State;
 pub use disk::{Cause, HeldCut, HeldHistory, HeldRoot, HeldSeal, InTheWay, Inventory, Operation, Seal};
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{GroupId, MoveId, MovedData, PointKind, VolumeName};
+use dunlin_gossip::model::{GroupId, MoveId, MoveState, MovedData, PointKind, VolumeName};
 use dunlin_gossip::time::Wall;
 pub use history::find_unlisted;
 pub use retention::Ages;
@@ -71,7 +71,7 @@ pub enum Goal {
     },
     /// The sealed copies of this data are in their places.
     Install(MovedData),
-    /// Nothing is left of an order that was withdrawn.
+    /// Nothing is left of an order that was withdrawn, except for a set-aside point of a copy that may be the last.
     Abandon(MoveId),
     /// Old data has left its place.
     Release {
@@ -185,6 +185,10 @@ impl Holder {
     /// The operations that lead from the present state to the goal.
     fn plan(&self, view: Option<&View>, disk: &Inventory, wall: Wall) -> Plan {
         let group = self.group;
+        if self.is_withdrawing(view) {
+            return plan_withdrawal(view, MoveId(group.0), disk);
+        }
+
         Ok(match (&self.goal, view) {
             (Goal::Receive, _) => unseal(disk).collect(),
             (Goal::Retire { keeps_last }, Some(view)) => plan_retirement(view, group, disk, *keeps_last),
@@ -199,7 +203,6 @@ impl Holder {
                 plan_restore(view, disk, seal, *history)?
             }
             (Goal::Install(data), _) => plan_installation(disk, data)?,
-            (Goal::Abandon(id), _) if id.0 == group.0 => unseal(disk).chain([Operation::Clear]).collect(),
             // The copy may be that of a standby. It is retired once no node needs it.
             (Goal::Abandon(id), _) => unseal(disk).map(|_| Operation::Unseal(Some(*id))).collect(),
             (Goal::Release { roots, needs_point }, Some(view)) => plan_release(view, group, disk, roots, *needs_point)?,
@@ -208,10 +211,20 @@ impl Holder {
             (Goal::DeletePoint(id), _) => history::plan_deletion(view, disk, id),
             (Goal::Purge(volume), Some(view)) => history::plan_purge(view, disk, volume),
             (Goal::Retire { .. } | Goal::MakeRoom, _) => Vec::new(),
-            (Goal::Release { .. } | Goal::Purge(_), None) => {
-                return Err(MoveFailure::Transient("its agent is starting".to_string()));
-            }
+            (Goal::Release { .. } | Goal::Purge(_), None) => return Err(lacks_view()),
         })
+    }
+
+    /// True if the goal deletes the copy that a withdrawn order has built under its own id. The upkeep tries that too,
+    /// because only its failures become a problem.
+    fn is_withdrawing(&self, view: Option<&View>) -> bool {
+        let id = MoveId(self.group.0);
+        let order = view.and_then(|view| view.moves().get(&id));
+        match self.goal {
+            Goal::Abandon(abandoned) => abandoned == id,
+            Goal::Retire { .. } => order.is_some_and(|it| it.group == self.group && it.state == MoveState::Withdrawn),
+            _ => false,
+        }
     }
 
     /// True if the disk is full, and no point has made room yet.
@@ -223,6 +236,10 @@ impl Holder {
 
 fn lacks_cut() -> MoveFailure {
     MoveFailure::Permanent("the first copy is not complete".to_string())
+}
+
+fn lacks_view() -> MoveFailure {
+    MoveFailure::Transient("its agent is starting".to_string())
 }
 
 fn unseal(disk: &Inventory) -> impl Iterator<Item = Operation> {
@@ -249,6 +266,13 @@ fn plan_restore(view: Option<&View>, disk: &Inventory, seal: Seal, history: Grou
     let save = Operation::SaveData(history, roots.clone(), PointKind::Last, rollback);
     // With its marks the data stays protected whatever its size, and no point counts as a fork.
     Ok([save, Operation::InheritMarks, Operation::Seal(seal, seal.group, roots)].into())
+}
+
+/// Deletes the copy of a withdrawn order. A whole one is set aside first if its original may be lost.
+fn plan_withdrawal(view: Option<&View>, order: MoveId, disk: &Inventory) -> Plan {
+    let may_be_last = disk.cut.is_some() && !verdict::is_original_in_reach(view.ok_or_else(lacks_view)?, order);
+    let save = may_be_last.then_some(Operation::SaveCut(PointKind::SetAside));
+    Ok(unseal(disk).chain(save).chain([Operation::Clear]).collect())
 }
 
 /// Deletes a copy that no node needs, once a point has its cut. Files without a cut are no state of anything.

@@ -17,10 +17,11 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{Promotion, Rejection, VolumeRejection};
 use crate::data::backup::coverage::list_uncopied;
+use crate::data::copies::verdict::is_original_in_reach;
 use crate::data::deploy::FoundHome;
 use crate::data::failover::conditions::{MIN_VOTERS, Unarmed, is_outvoted};
 use crate::data::homes::{home_of, home_stamp};
-use crate::data::moves::orders::{find_order, moves_with_drain, new_id, order_promotion};
+use crate::data::moves::orders::{cancel, find_order, moves_with_drain, new_id, order_promotion};
 use crate::data::moves::{check_members, write_order};
 use crate::data::standby::scope::may_span_sites;
 use crate::snapshot::{Batch, Snapshot};
@@ -221,7 +222,13 @@ pub(crate) fn restore(
     let here = view.volumes().iter().filter(|(name, it)| it.node == home && is_restored(name));
     let members: MovedData = here.map(|(name, home)| (name.clone(), home.since)).collect_map();
     check_members(view, &members).map_err(refuse)?;
-    let id = earlier.map_or_else(|| new_id(cluster, volume, wall), |(id, _)| id);
+
+    // An order with the same id overwrites the earlier copy, whereas a withdrawal sets it aside.
+    let (id, mut batch) = match earlier {
+        Some((id, _)) if is_original_in_reach(view, id) => (id, Batch::new()),
+        Some(_) => (new_id(cluster, volume, wall), cancel(cluster, volume)?),
+        None => (new_id(cluster, volume, wall), Batch::new()),
+    };
     let kind = MoveKind::Restore { since: home_stamp(cluster, wall), point: point.clone() };
     let order = MoveOrder {
         from: home,
@@ -232,7 +239,8 @@ pub(crate) fn restore(
         kind,
         state: MoveState::Wanted,
     };
-    Ok([write_order(id, Some(&order))].into())
+    batch.push(write_order(id, Some(&order)));
+    Ok(batch)
 }
 
 /// The data whose last writes the removal of a node would lose. A removed node reaches no standby any more, but its

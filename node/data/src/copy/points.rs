@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::damage::name_files;
 use super::deletions::Reasons;
 use super::room::RESCUED;
-use super::{Cut, DuePoint, Files, GroupCopy, lock};
+use super::{CopiedRoot, Cut, DuePoint, Files, GroupCopy, lock};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
 use crate::history::{FolderStorage, History, Point, PointKind, Storage as _, send_volumes};
@@ -84,7 +84,7 @@ impl GroupCopy {
     /// Saves the last cut as a point. Further cuts wait in the journal meanwhile.
     ///
     /// # Errors
-    /// There is no whole cut of protected data, or the repository cannot be written.
+    /// There is no whole cut with roots for this kind of point, or the repository cannot be written.
     pub fn save_point(&self, kind: PointKind) -> Result<Point, CopyError> {
         self.change_history(|history| {
             let mut files = lock(&self.files);
@@ -97,7 +97,11 @@ impl GroupCopy {
                 // This may be the last chance for the roots that are left.
                 Err(_) => is_suspect = !lock(&self.ledger).unapplied.is_empty(),
             }
-            let roots = list_protected(&cut);
+            let mut roots = list_protected(&cut);
+            // The copy of a move or a restore has no history, but may be all that is left of its data.
+            if roots.is_empty() && kind == PointKind::SetAside {
+                roots = list_present(&cut, |_| true);
+            }
             if roots.is_empty() {
                 return Err(CopyError::Incomplete);
             }
@@ -376,6 +380,10 @@ impl GroupCopy {
 
 /// The roots of a cut that have a history and are present, each with its copy.
 pub(super) fn list_protected(cut: &Cut) -> Vec<(VolumeName, PathBuf)> {
-    let present = cut.members.iter().filter(|member| member.root.is_protected && member.is_present());
+    list_present(cut, |root| root.is_protected)
+}
+
+fn list_present(cut: &Cut, is_wanted: impl Fn(&CopiedRoot) -> bool) -> Vec<(VolumeName, PathBuf)> {
+    let present = cut.members.iter().filter(|member| is_wanted(&member.root) && member.is_present());
     present.map(|member| (member.root.name.clone(), member.root.staging.join(DATA))).collect()
 }

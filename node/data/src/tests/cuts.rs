@@ -302,6 +302,25 @@ fn point_replaces_the_rest_of_a_broken_stream() {
 }
 
 #[test]
+fn copy_of_unprotected_data_is_saved_only_as_a_set_aside_point() {
+    let mut hosts = Hosts::new();
+    hosts.is_protected = false;
+    fs::write(hosts.path("original/file"), "a").unwrap();
+    hosts.connect().finish().unwrap();
+
+    hosts.group_copy.save_cut(PointKind::Last).unwrap();
+    assert_eq!(hosts.group_copy.points().unwrap(), []);
+
+    hosts.group_copy.save_cut(PointKind::SetAside).unwrap();
+    let saved = hosts.describe_copy();
+    hosts.group_copy.clear().unwrap();
+    let [point] = &hosts.group_copy.points().unwrap()[..] else { panic!("expected one point") };
+    let mut third = Hosts::new();
+    hosts.group_copy.send_point(&point.id, &point.volumes, open_channel(third.listen())).unwrap();
+    assert_eq!(third.describe_copy(), saved);
+}
+
+#[test]
 fn stream_ends_if_its_root_is_rolled_back() {
     if lacks_root("stream_ends_if_its_root_is_rolled_back") {
         return;

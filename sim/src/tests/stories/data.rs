@@ -23,6 +23,17 @@ fn at_each_step(tell: impl Fn(Story, &str) -> Result<(), String>) -> Result<(), 
     })
 }
 
+/// Host 0 has returned to a snapshot, and loses power while it restores a point of host 1, whose disk is lost. The copy
+/// of that point is then all that is left of the later writes.
+fn lose_point_during_restore(seed: u64) -> Story {
+    let story = Story::cluster(3).seed(seed).start(Start::Running).service(DB).faults_may_miss();
+    let story = story.at("5s").order(Order::Data(DataOrder::NameStandby), [1]);
+    let story = story.at("10s").inject(HostFault::SaveDisk, [0]);
+    let story = story.at("40s").crash(Crash::Hosts, [0]).at("41s").restart(DiskState::Old, [0]);
+    let story = story.at("60s").order(Order::Data(DataOrder::Restore), [2]);
+    story.at("60030ms").crash(Crash::Hosts, [0, 1]).at("61s").restart(DiskState::Lost, [1])
+}
+
 #[test]
 fn copies_calm_down_although_no_agent_answers() {
     let story = start_armed(1).at("20s").order(Order::Data(DataOrder::ShakeCopies), [1]);
@@ -331,21 +342,24 @@ stories! {
             .settle("200s", [])
     }
 
-    /// The home has returned to a snapshot. Its copy of the point is then all that is left of the later writes.
-    restore_can_be_cancelled_after_the_host_of_its_point_is_lost {
+    restore_can_be_cancelled_before_the_loss_of_its_point_is_known {
         (0..10).try_for_each(|seed| {
-            Story::cluster(3).seed(seed).start(Start::Running).service(DB).faults_may_miss()
-                .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
-                .at("10s").inject(HostFault::SaveDisk, [0])
-                .at("40s").crash(Crash::Hosts, [0])
-                .at("41s").restart(DiskState::Old, [0])
-                .at("60s").order(Order::Data(DataOrder::Restore), [2])
-                .at("60030ms").crash(Crash::Hosts, [0, 1])
-                .at("61s").restart(DiskState::Lost, [1])
+            lose_point_during_restore(seed)
                 .at("62s").order(Order::Data(DataOrder::Cancel), [2])
                 .at("63s").restart(DiskState::Kept, [0])
                 .at("90s").order(Order::Data(DataOrder::Repair), [2])
                 .at("120s").order(Order::Data(DataOrder::Repair), [2])
+                .settle("200s", [])
+        })
+    }
+
+    cancelled_restore_keeps_its_copy_if_the_host_of_its_point_is_down {
+        (0..10).try_for_each(|seed| {
+            lose_point_during_restore(seed)
+                .at("63s").restart(DiskState::Kept, [0])
+                .at("90s").order(Order::Data(DataOrder::Cancel), [2])
+                .at("100s").order(Order::Data(DataOrder::Repair), [2])
+                .at("130s").order(Order::Data(DataOrder::Repair), [2])
                 .settle("200s", [])
         })
     }

@@ -6,9 +6,9 @@
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::invariant::Invariant::{CurrentSource, ForksStay, SavedFirst, WholeState};
 use dunlin_gossip::invariant::Violation;
-use dunlin_gossip::model::{PointKind, VolumeName};
+use dunlin_gossip::model::{MoveId, PointKind, VolumeName};
 
-use super::verdict::{OfferedData, has_forked, is_ancestor};
+use super::verdict::{OfferedData, has_forked, is_ancestor, is_original_in_reach};
 use super::{Cause, Goal, HeldCut, Holder, InTheWay, Inventory, Operation};
 use crate::view::View;
 
@@ -51,9 +51,9 @@ impl Holder {
 
     /// Asserts that a copy with a whole cut may be deleted.
     fn check_clearing(&self, view: Option<&View>, cut: &HeldCut) -> Result<(), Violation> {
-        // An order has built this copy under its own id, from data or a point that is still there.
-        if matches!(self.goal, Goal::Abandon(order) if order.0 == self.group.0) {
-            return Ok(());
+        if self.is_withdrawing(view) {
+            let is_kept = self.has_saved_cut() || view.is_some_and(|it| is_original_in_reach(it, MoveId(self.group.0)));
+            return SavedFirst.check(is_kept, "a point or the original has the copy of an order");
         }
         let is_purged = self.goal == Goal::Retire { keeps_last: false };
         SavedFirst.check(self.has_saved_cut() || is_purged, "a point has the copy")?;

@@ -8,8 +8,8 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    BranchId, CopyState, DataGroup, GroupId, Lineage, Lineages, Mark, MoveKind, MoveOrder, MoveState, PointKind,
-    VolumeName,
+    BranchId, CopyState, DataGroup, GroupId, Lineage, Lineages, Mark, MoveId, MoveKind, MoveOrder, MoveState,
+    PointKind, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -204,6 +204,14 @@ pub fn should_undo_deletion(view: &View, group: GroupId) -> bool {
     view.data_groups().get(&group).is_some_and(|record| {
         let names: Vec<VolumeName> = record.members.keys().cloned().collect();
         matches!(record.state, CopyState::Diverged(_)) && find_successor(view, record.home, &names).is_none()
+    })
+}
+
+/// True if an order's copy comes from a backup, or from a node that is up. False if the order is gone.
+pub(crate) fn is_original_in_reach(view: &View, id: MoveId) -> bool {
+    view.moves().get(&id).is_some_and(|order| match &order.kind {
+        MoveKind::Restore { point, .. } => point.target.is_some() || view.is_up(point.node),
+        MoveKind::Move | MoveKind::Promotion { .. } => view.is_up(order.worker()),
     })
 }
 

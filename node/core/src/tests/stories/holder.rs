@@ -1,14 +1,22 @@
-//! The holder's plans for a history, in the cases that no scenario has: operators' deletions, and removed volumes.
+//! The holder's plans in the cases that no scenario has: operators' deletions, removed volumes, and withdrawn restores.
 
+use core::ops::ControlFlow;
+
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{BranchId, Home, Lineage, Mark, Point, PointKind};
+use dunlin_gossip::model::{
+    BranchId, GroupId, Home, Lineage, Mark, MoveId, MoveKind, MoveOrder, MoveState, Point, PointId, PointKind,
+};
 use dunlin_gossip::time::{Duration, Wall};
+use dunlin_gossip::wire::codec;
 
-use super::copy_reports::{GROUP, volume, with_standby};
+use super::copy_reports::{GROUP, mounting, running, volume, with_standby, with_standby_in};
 use super::{Cluster, id};
 use crate::contract::{CopyReport, Input, MoveFailure, StuckCopy};
-use crate::data::copies::{Goal, Holder, Inventory, Operation, find_unlisted};
+use crate::data::copies::{Goal, HeldCut, Holder, Inventory, Operation, find_unlisted};
 use crate::query;
+use crate::requests::copies::restore;
+use crate::snapshot::Snapshot;
 use crate::view::View;
 
 const SINCE: Hlc = Hlc(5);
@@ -121,5 +129,69 @@ fn copy_that_cannot_become_a_point_is_a_problem_until_it_has() {
         cluster.run(Duration::from_secs(3));
         let problems = query::problems(cluster.hosts[1].node.as_ref().expect("it runs"), cluster.wall());
         assert_eq!(problems.iter().map(|row| &row.text).collect::<Vec<_>>(), expected);
+    }
+}
+
+const RESTORE: MoveId = MoveId(7);
+
+/// Orders the home of `data` to restore a point of its standby, which is in this state. Returns that point.
+fn order_restore(view: &mut View, state: MoveState, standby_state: MemberState) -> PointId {
+    let group = &view.data_groups()[&GROUP];
+    let point = PointId { node: group.standby.expect("a standby"), group: GROUP, id: "1".into(), target: None };
+    let order = MoveOrder {
+        from: group.home,
+        to: group.home,
+        group: GroupId(RESTORE.0),
+        members: group.members.clone(),
+        may_replace: true,
+        kind: MoveKind::Restore { since: SINCE, point: point.clone() },
+        state,
+    };
+    view.set_move(RESTORE, order);
+    view.set_member(point.node, standby_state);
+    point
+}
+
+/// The first step with the whole copy of that restore.
+fn take_first_step(view: Option<&View>, goal: Goal) -> ControlFlow<Result<(), MoveFailure>, Operation> {
+    let cut = HeldCut { changed_at: Wall(0), roots: [].into() };
+    let disk = Inventory { has_files: true, cut: Some(cut), ..Inventory::default() };
+    Holder::new(GroupId(RESTORE.0), goal).step(view, &disk, Wall(100))
+}
+
+#[test]
+fn copy_of_a_withdrawn_restore_is_set_aside_only_if_the_host_of_its_point_is_down() {
+    let (mut view, ..) = with_standby(&["data"]);
+    let set_aside = Operation::SaveCut(PointKind::SetAside);
+    for (standby_state, expected) in [(MemberState::Alive, Operation::Clear), (MemberState::Down, set_aside)] {
+        order_restore(&mut view, MoveState::Withdrawn, standby_state);
+        for goal in [Goal::Abandon(RESTORE), Goal::Retire { keeps_last: true }] {
+            assert_eq!(take_first_step(Some(&view), goal), ControlFlow::Continue(expected.clone()));
+        }
+    }
+}
+
+#[test]
+fn copy_of_a_withdrawn_restore_waits_until_the_node_has_come_up() {
+    let failure = MoveFailure::Transient("its agent is starting".into());
+    assert_eq!(take_first_step(None, Goal::Abandon(RESTORE)), ControlFlow::Break(Err(failure)));
+}
+
+#[test]
+fn second_restore_cancels_a_failed_one_only_if_the_host_of_its_point_is_down() {
+    let cluster = running(3, mounting(&["data"], &[]));
+    let (mut view, ..) = with_standby_in(&cluster);
+    let node = cluster.hosts[0].node.as_ref().expect("it runs");
+    for (standby_state, expected) in [
+        (MemberState::Alive, vec![(true, MoveState::Wanted)]),
+        (MemberState::Down, vec![(true, MoveState::Cancelled), (false, MoveState::Wanted)]),
+    ] {
+        let point = order_restore(&mut view, MoveState::Failed("no room".into()), standby_state);
+        let snapshot = Snapshot { view: &view, ..node.snapshot() };
+        let batch = restore(snapshot, &volume("data"), &point, &[volume("data")], cluster.wall()).expect("an order");
+
+        let orders = batch.iter().map(|(_, bytes)| codec::decode::<MoveOrder>(bytes.as_ref().expect("a value")));
+        let orders = orders.map(|order| order.expect("an order")).map(|it| (it.group.0 == RESTORE.0, it.state));
+        assert_eq!(orders.collect::<Vec<_>>(), expected);
     }
 }
