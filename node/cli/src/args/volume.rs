@@ -118,7 +118,7 @@ pub(crate) struct VolumeMove {
     /// Return at once instead of waiting for the end of the move
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// End a move that has not finished, and delete its partial copy
+    /// End a move or a restore that has not finished, and delete its partial copy
     #[arg(long, conflicts_with_all = ["node", "replace", "detach"])]
     pub(crate) cancel: bool,
     /// Move back all data that other nodes took over from this node, one application at a time
