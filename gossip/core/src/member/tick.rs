@@ -18,7 +18,8 @@ const RECHECKED: usize = 3;
 const ENOUGH_TRIES: usize = 16;
 /// The largest factor by which retries slow down. It is capped because no other node may have lost the member.
 const MAX_RETRY_FACTOR: usize = 15;
-/// The retries that do not slow down after many members have returned. Some node always misses one of their rumours.
+/// The retries that do not slow down after a local-only member has returned, or many members have. Some node always
+/// misses one of their rumours.
 const QUICK_RETRIES: u8 = 8;
 
 impl Membership {
@@ -242,6 +243,12 @@ impl Membership {
         if !planted(Bug::HealingTimerLost) {
             self.timers.set_if_earlier(Slot::Retry, now + self.timing.retry_period);
         }
+    }
+
+    /// Makes the next retries quick, also one that is already scheduled.
+    pub(super) fn hasten_retries(&mut self, now: Instant) {
+        self.quick_retries = QUICK_RETRIES;
+        self.schedule_retry(now);
     }
 
     /// The factor by which retries of lost members slow down. It grows with the ratio of live to lost members.

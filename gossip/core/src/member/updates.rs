@@ -157,6 +157,10 @@ impl Membership {
         if spread && is_news {
             self.queue_rumour(now, short);
         }
+        if peer.local_only && state == MemberState::Alive {
+            // Other local-only members may be alive too, and only this node retries them.
+            self.hasten_retries(now);
+        }
         let peer = Peer { boot: Some(boot), incarnation, local_only: false, ..peer };
         self.set_state(now, peer, state, cause, rebooted);
     }

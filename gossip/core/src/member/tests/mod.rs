@@ -290,6 +290,43 @@ fn retry_interval_grows_with_ratio_of_live_to_lost_members() {
     }
 }
 
+/// Other nodes never lost a local-only member, so they neither retry it nor gossip its return.
+#[test]
+fn retries_speed_up_when_a_local_only_member_returns() {
+    let all: Vec<u8> = (1..=250).collect();
+    let at = Instant::from_millis;
+    let update = |n, generation, status| {
+        let id = SwimId::new(node(n), Generation(generation));
+        Update { id, incarnation: 0, status }
+    };
+    for (is_local_only, next_retry) in [(true, 22_100), (false, 30_000)] {
+        let mut one = member(1, &all);
+        one.assume_isolated(at(2));
+        run_until(&mut one, 20_000);
+        for n in 5..=250 {
+            one.apply(at(20_000), update(n, 7, Status::Alive), MemberReason::Gossip, false);
+        }
+        if !is_local_only {
+            one.apply(at(20_000), update(4, 7, Status::Down), MemberReason::Gossip, false);
+        }
+        one.quick_retries = 0;
+        one.timers = Default::default();
+        one.timers.set(Slot::Retry, at(20_000));
+        one.tick(at(20_000));
+        assert_eq!(one.next_deadline(), Some(at(30_000)), "three of 250 are lost, so retries slow down");
+
+        let generation = if is_local_only { 7 } else { 8 };
+        one.apply(at(20_100), update(4, generation, Status::Alive), MemberReason::Gossip, false);
+        assert_eq!(one.lost().count(), 2);
+        assert_eq!(one.next_deadline(), Some(at(next_retry)), "local only: {is_local_only}");
+
+        if is_local_only {
+            one.tick(at(next_retry));
+            assert_eq!(one.next_deadline(), Some(at(24_100)), "the retry after that is quick too");
+        }
+    }
+}
+
 /// A packet to a suspect carries the suspicion, so the suspect may refute first and then declare the sender down.
 #[test]
 fn being_declared_down_by_a_suspect_is_not_a_flap() {
