@@ -362,7 +362,9 @@ step_sweep-small() {
 step_sweep-large() {
   choose_binary
   # `swarm` generates its runs for small clusters only. Pings alone swamp so many hosts of `overloaded-crashes`.
-  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vxE "swarm|overloaded-crashes|$with_many_groups")
+  # `dead-engine` and `full-disk` update a global service one host at a time, and 100 hosts do not settle in time.
+  local left_out="swarm|overloaded-crashes|dead-engine|full-disk|$with_many_groups"
+  sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vxE "$left_out")
 }
 
 # Simulates 200 nodes with 400 armed groups that lose a zone

@@ -17,6 +17,8 @@ timeline:
   - {at: 200s, restart: kept-disk}
   - {at: 220s, pause: {hosts: 3, time: 15s}}
   - {at: 250s, sever: [[0, 1], [1, 2], [0, 3], [2, 4]]}
+  # A fault without effect fails the run, and in a large cluster a few pairs may exchange no packet for 20 s.
+  - {at: 250s, sever: 15%}
   - {at: 270s, heal: }
   - {at: 280s, mute: 2}
   - {at: 300s, heal: }
