@@ -18,8 +18,8 @@ const RECHECKED: usize = 3;
 const ENOUGH_TRIES: usize = 16;
 /// The largest factor by which retries slow down. It is capped because no other node may have lost the member.
 const MAX_RETRY_FACTOR: usize = 15;
-/// The retries that do not slow down after a local-only member has returned, or many members have. Some node always
-/// misses one of their rumours.
+/// The retries that do not slow down after many members have returned, because some node always misses one of their
+/// rumours. They also follow the return of a member that only this node had lost.
 const QUICK_RETRIES: u8 = 8;
 
 impl Membership {

@@ -157,8 +157,9 @@ impl Membership {
         if spread && is_news {
             self.queue_rumour(now, short);
         }
-        if peer.local_only && state == MemberState::Alive {
-            // Other local-only members may be alive too, and only this node retries them.
+        let was_lost_only_here = peer.local_only || (peer.state == MemberState::Down && peer.boot.is_none());
+        if was_lost_only_here && state == MemberState::Alive {
+            // This node may be wrong about more members, and no other node retries those.
             self.hasten_retries(now);
         }
         let peer = Peer { boot: Some(boot), incarnation, local_only: false, ..peer };

@@ -327,6 +327,26 @@ fn retries_speed_up_when_a_local_only_member_returns() {
     }
 }
 
+/// A booted node counts the members that it has not heard of as down, although the others may have them alive.
+#[test]
+fn retries_speed_up_when_a_member_returns_that_was_down_for_being_unheard() {
+    let at = Instant::from_millis;
+    let heard: Vec<u8> = (5..=250).collect();
+    let mut one = member(1, &heard);
+    for n in 2..=4 {
+        one.admit(at(1), node(n));
+        one.on_contact_timeout(at(10_000), node(n).short());
+    }
+    one.timers = Default::default();
+    one.timers.set(Slot::Retry, at(10_000));
+    one.tick(at(10_000));
+    assert_eq!(one.next_deadline(), Some(at(20_000)), "three of 250 are lost, so retries slow down");
+
+    let alive = Update { id: SwimId::new(node(4), Generation(7)), incarnation: 0, status: Status::Alive };
+    one.apply(at(10_100), alive, MemberReason::Gossip, false);
+    assert_eq!(one.next_deadline(), Some(at(12_100)));
+}
+
 /// A packet to a suspect carries the suspicion, so the suspect may refute first and then declare the sender down.
 #[test]
 fn being_declared_down_by_a_suspect_is_not_a_flap() {
