@@ -352,10 +352,12 @@ step_sweep-random() {
   sweep 20 100 swarm
 }
 
-# Simulates each scenario on 30 nodes
+# Simulates each scenario on 30 nodes, and `overloaded-crashes` on 20
 step_sweep-small() {
   choose_binary
-  sweep 30 $((2 * $(nproc))) $(list_scenarios "$DUNLIN_BINARY")
+  # The load of `overloaded-crashes` is just within the limit of its own 20 hosts. docs/src/design/overload.md has it.
+  "$DUNLIN_BINARY" sim run overloaded-crashes --seeds "$DUNLIN_SEED..$((DUNLIN_SEED + 19))" --traces target/traces
+  sweep 30 $((2 * $(nproc))) $(list_scenarios "$DUNLIN_BINARY" | grep -vx overloaded-crashes)
 }
 
 # Simulates scenarios on 500 nodes
