@@ -157,9 +157,9 @@ impl Membership {
         if spread && is_news {
             self.queue_rumour(now, short);
         }
-        let was_lost_only_here = peer.local_only || (peer.state == MemberState::Down && peer.boot.is_none());
-        if was_lost_only_here && state == MemberState::Alive {
-            // This node may be wrong about more members, and no other node retries those.
+        let was_assumed_lost = peer.local_only || (peer.state == MemberState::Down && peer.boot.is_none());
+        if was_assumed_lost && state == MemberState::Alive {
+            // This node may be wrong about more members, and other nodes retry only those that they have lost.
             self.hasten_retries(now);
         }
         let peer = Peer { boot: Some(boot), incarnation, local_only: false, ..peer };
