@@ -234,6 +234,23 @@ impl View {
         self.finish(replica).is_some_and(|finish| is_run || finish.revision == revision)
     }
 
+    /// True if an ended allocation is a job's slot without a finish record, and `node` is no longer there to write one.
+    /// The slot has to run again, because only that record opens the next slots.
+    pub(super) fn is_result_lost(&self, node: NodeId, alloc: &Allocation) -> bool {
+        let is_job = |current: &InForce| current.service.mode.job().is_some();
+        !self.is_owner_up(node)
+            && self.services.get(&alloc.replica.service).is_some_and(is_job)
+            && self.finish(&alloc.replica).is_none()
+            && !self.has_later_run_finished(&alloc.replica)
+    }
+
+    /// True for a slot of a cron run if a later run has a finish record. Its own record may have left the history.
+    fn has_later_run_finished(&self, replica: &ReplicaKey) -> bool {
+        let Slot::Run(due, _) = replica.slot else { return false };
+        let Some(ledger) = self.ledgers.0.get(&replica.service) else { return false };
+        ledger.ends.keys().any(|slot| matches!(slot, Slot::Run(later, _) if *later > due))
+    }
+
     /// False if the allocation is a job's slot from an earlier deploy.
     pub(crate) fn is_current_run(&self, alloc: &Allocation) -> bool {
         let current = self.services.get(&alloc.replica.service);

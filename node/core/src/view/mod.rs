@@ -316,7 +316,8 @@ impl View {
         }
     }
 
-    /// True if a replica needs no new claim: it has a live one, or it has ended permanently at this revision.
+    /// True if a replica needs no new claim: it has a live one, or it has ended permanently at this revision. A
+    /// job's slot whose result was lost with its node has not.
     #[must_use]
     pub fn is_taken(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
         let claims = self.claims(replica);
@@ -329,7 +330,7 @@ impl View {
 
     fn covers(&self, node: NodeId, alloc: &Allocation, revision: RevisionId) -> bool {
         let has_ended = || !alloc.holds_resources() && alloc.revision == revision && self.is_current_run(alloc);
-        (alloc.phase.is_live() && self.is_owner_up(node)) || has_ended()
+        (alloc.phase.is_live() && self.is_owner_up(node)) || (has_ended() && !self.is_result_lost(node, alloc))
     }
 
     /// True if no allocation at this revision covers the replica.

@@ -61,4 +61,17 @@ stories! {
             .at("60s")
             .settle("120s", [0, 1, 2, 3])
     }
+
+    /// A node with a full disk shows that its slot has ended, but cannot write the result. Then it is lost.
+    slot_runs_again_if_its_node_is_lost_before_it_writes_the_result {
+        Story::cluster(3)
+            .seed(1)
+            .start(Start::Joined)
+            .service("{name: sum, replicas: 3, finish-after: 3s, parallelism: 1}")
+            .at("5s").deploy([0])
+            .at("6s").inject(HostFault::FillDisk, [1, 2])
+            .at("12s").crash(Crash::Hosts, [1, 2])
+            .at("13s")
+            .settle("90s", [0])
+    }
 }
