@@ -440,6 +440,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_cron_run_before_a_recorded_one_may_have_left_the_history() {
+        let mut view = View::empty(NodeId([1; 16]));
+        let recorded = end(Slot::Run(7_200, 1), true);
+        let ledger = view.ledgers.0.entry(recorded.replica.service.clone()).or_default();
+        ledger.set(recorded.replica.slot, Some((Hlc(0), recorded)));
+        let slots = [Slot::Run(3_600, 1), Slot::Run(7_200, 2), Slot::Run(10_800, 1), Slot::Number(1)];
+        let has_later = slots.map(|slot| view.has_later_run_finished(&end(slot, true).replica));
+        assert_eq!(has_later, [true, false, false, false]);
+    }
+
+    #[test]
     fn finish_record_is_found_by_register_id() {
         let node = NodeId([0x12; 16]);
         let mut view = View::empty(node);
