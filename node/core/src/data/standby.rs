@@ -113,10 +113,13 @@ impl Protector {
         has_work.then(|| self.updated_at + SHORT_PAUSE).into_iter().chain(self.due).min()
     }
 
-    /// True if a service must not start with this node's data, because the standby has, or may have, a later state.
+    /// True if a service must not start with this node's data, because the standby has, or may have, a later state,
+    /// or because this node is still putting that data away as old.
     pub(crate) fn holds(&self, view: &View, service: &ServiceKey, spec: &ServiceSpec, now: Instant) -> bool {
-        let is_used = |group: &DataGroup| view.ties(service, spec).iter().any(|name| group.members.contains_key(name));
-        !planted(Bug::StartsBeforeStandbyAnswers) && self.doubtful_groups(view, now).any(is_used)
+        let ties = view.ties(service, spec);
+        let is_used = |group: &DataGroup| ties.iter().any(|name| group.members.contains_key(name));
+        self.old_data.is_putting_away(&ties)
+            || (!planted(Bug::StartsBeforeStandbyAnswers) && self.doubtful_groups(view, now).any(is_used))
     }
 
     /// This node's groups of which the standby has, or may have, a later state.

@@ -2,11 +2,16 @@
 
 use dunlin_gossip::wire::WireVersion;
 
+use crate::cli::{RunOptions, run};
 use crate::scenario::DataOrder;
 use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story, ms};
 
 const DB: &str = r#"{name: db, on: [0],
     spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}}"#;
+const SLOW_DB: &str = r#"{name: db, on: [0], stop: 1s,
+    spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}}"#;
+const APP: &str = r#"{name: app, on: [0],
+    spec: {"constraints": [{"attribute": "volume._files", "op": "Equal", "value": "here"}]}}"#;
 
 /// Host 0 is the home of armed data, and host 1 its standby.
 fn start_armed(seed: u64) -> Story {
@@ -39,6 +44,16 @@ fn copies_calm_down_although_no_agent_answers() {
     let story = start_armed(1).at("20s").order(Order::Data(DataOrder::ShakeCopies), [1]);
     let story = story.at("21s").crash(Crash::Hosts, [0, 1, 2]).at("22s").order(Order::Data(DataOrder::CalmCopies), [1]);
     assert!(story.at("23s").run_so_far().data.shaky.is_empty());
+}
+
+/// A former home stalls, and then begins to save its old data before it hears that it is the home again.
+#[test]
+fn services_do_not_start_with_old_data_while_that_is_saved() -> Result<(), Box<dyn std::error::Error>> {
+    let seed = 270_105_000_215;
+    let options =
+        RunOptions { scenario: "data-backups".to_owned(), nodes: Some(4), seeds: seed..=seed, jobs: 1, json: true };
+    assert_eq!(run(&options)?[0].violations, []);
+    Ok(())
 }
 
 stories! {
@@ -377,6 +392,14 @@ stories! {
             .at("75s").order(Order::Data(DataOrder::NameStandby), [1])
             .at("90s").order(Order::Data(DataOrder::Repair), [3])
             .at("120s").order(Order::Data(DataOrder::Repair), [3])
+            .settle("200s", [])
+    }
+
+    /// Protection joins two volumes into one group, just as the service of the first stops for its move.
+    move_does_not_take_along_the_data_of_a_service_that_runs {
+        Story::cluster(2).seed(4).start(Start::Running).service(SLOW_DB).service(APP)
+            .at("1s").order(Order::Data(DataOrder::Move), [1])
+            .at("3s").order(Order::Data(DataOrder::Protect), [0])
             .settle("200s", [])
     }
 }

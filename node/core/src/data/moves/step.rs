@@ -365,6 +365,9 @@ impl Step<'_> {
             let sealing = Phase::Sealing(self.now + STOP_TIMEOUT);
             if self.run.set.members == self.run.sent {
                 self.run.phase = sealing;
+            } else if self.users().next().is_some() {
+                // The next attempt copies that data while all services run.
+                return Err(MoveFailure::Transient("data of other running services has joined it".to_string()));
             } else {
                 self.begin_transfer(sealing);
             }

@@ -209,6 +209,8 @@ struct Task {
     shortage: Option<Shortage>,
     has_notes: bool,
     is_running: bool,
+    /// The data that the last step saves or takes out of its place.
+    touched: MovedData,
     /// The fate in the record when the last step began.
     fate: Option<Fate>,
     outcome: Option<OldDataOutcome>,
@@ -244,6 +246,11 @@ impl OldDataKeeper {
             task.is_running = false;
             task.outcome = Some(outcome);
         }
+    }
+
+    /// True while the shell saves or releases some of this data. An operator may have made it the live data meanwhile.
+    pub(super) fn is_putting_away(&self, names: &[VolumeName]) -> bool {
+        self.tasks.values().any(|task| task.is_running && overlaps(&task.touched, names))
     }
 
     pub(super) fn on_point(&mut self, point: SetAsidePoint) {
@@ -335,7 +342,7 @@ impl OldDataKeeper {
         self.record_strays(view, &mut effects.batch);
         self.record_renamed(cluster.me, &mut effects.batch);
         effects.batch.extend(overrule_old_homes(cluster));
-        self.tasks.retain(|id, _| view.copies.old_data.contains_key(id));
+        self.tasks.retain(|id, task| task.is_running || view.copies.old_data.contains_key(id));
         for (id, old) in view.copies.old_data.of_node(cluster.me) {
             let task = self.tasks.entry(*id).or_default();
             if let Some(write) = remove_members(*id, old, |name| is_outdated(view, old, name)) {
@@ -362,6 +369,9 @@ impl OldDataKeeper {
                     effects.batch.push(write_old_data(*id, next.as_ref()));
                 }
             } else if let Some(step) = task.choose_step(view, old, now) {
+                let only_looks =
+                    matches!(step, OldDataStep::Find(_) | OldDataStep::FindPoint(_) | OldDataStep::Compare(..));
+                task.touched = if only_looks { MovedData::new() } else { view.old_members(old) };
                 task.is_running = true;
                 task.fate = Some(old.fate);
                 effects.commands.push(CopyCommand::OldData { id: *id, group: old.group, step });
