@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Cron, MissedPolicy, Overlap, ReplicaKey, ServiceKey, Slot, SlotResult};
+use dunlin_gossip::model::{Allocation, Cron, MissedPolicy, Overlap, Phase, ReplicaKey, ServiceKey, Slot, SlotResult};
 use dunlin_gossip::time::Wall;
 
 use super::View;
@@ -247,6 +247,13 @@ impl View {
     /// True if a later run replaces this one.
     pub(crate) fn is_replaced(&self, service: &ServiceKey, due: u64) -> bool {
         self.crons.0.get(service).is_some_and(|runs| runs.cron.overlap == Overlap::Replace && due < runs.replaced)
+    }
+
+    /// True if an allocation may be stopping for the next run. Its node's clock can be ahead of this node's, which must
+    /// not start the slot again.
+    pub(super) fn may_be_replaced(&self, alloc: &Allocation) -> bool {
+        alloc.phase == Phase::Stopping
+            && self.crons.0.get(&alloc.replica.service).is_some_and(|runs| runs.cron.overlap == Overlap::Replace)
     }
 
     /// The due time below which all runs have ended. It uses only finish records stamped before `moment`, which other

@@ -62,4 +62,16 @@ stories! {
             .at("325s").restart(DiskState::Kept, [1])
             .settle("200s", [])
     }
+
+    /// One host stops a run for the next. The clock of the other host is behind, and has not reached that moment.
+    replaced_run_does_not_start_again_on_a_host_with_a_late_clock {
+        Story::cluster(2)
+            .seed(2)
+            .clocks(500, 5000)
+            .capacity(4000, 8192)
+            .service("{name: web, replicas: 1, ready: 400ms, finish-after: 70s, stop: 7s, cpu-milli: 1000, memory: 256MiB, schedule: {cron: '* * * * *', overlap: replace, missed: skip, history: 1}}")
+            .at("5s").deploy([1])
+            .at("10s")
+            .settle("352260ms", [0, 1])
+    }
 }
