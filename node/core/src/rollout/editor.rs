@@ -143,6 +143,8 @@ impl<'a> RolloutEditor<'a> {
                 (self.cluster.view.services().get(key).map(|current| current.revision), self.cluster.view.running(key))
             }
         };
+        // The view still has a service whose removal is not on disk yet. Its revision will not be kept.
+        let ran = ran.filter(|_| self.latest_service(key).is_some());
         let in_progress = before.filter(|before| before.of == to && before.undo == undo && current == Some(to));
         let has_failed = |revision| self.cluster.view.has_failed(key, revision, &self.cluster.view.update_policy(key));
         let failed = in_progress.is_some_and(|_| has_failed(to));

@@ -387,6 +387,15 @@ fn canary(view: &View, service: &ServiceKey, revision: RevisionId) -> Option<Can
     unpromoted(order).filter(|_| order.of == revision && !view.is_rolled_back(service) && !planted(Bug::CanaryIgnored))
 }
 
+/// True if slots wait for the canaries of this revision, and this node lacks the revision that they run meanwhile.
+fn lacks_revision_behind_canaries(view: &View, service: &ServiceKey, revision: RevisionId) -> bool {
+    view.rollout(service).is_some_and(|(_, order)| {
+        order.of == revision
+            && order.from.is_some_and(|from| view.at_revision(service, from).is_none())
+            && awaits_canaries(view, service, order)
+    })
+}
+
 /// The canary settings of a rollout, unless it was promoted.
 fn unpromoted(order: &Rollout) -> Option<Canary> {
     order.policy.canary.filter(|_| order.from.is_some() && !order.undo && !order.promoted)

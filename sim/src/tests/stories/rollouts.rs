@@ -1,6 +1,6 @@
 //! Rollouts: failed versions roll back, canaries wait for promotion, and no node has to coordinate.
 
-use crate::search::story::{Crash, Cut, RolloutCommand, Same, Start, Story, WireVersion, ms};
+use crate::search::story::{Crash, Cut, HostFault, RolloutCommand, Same, Start, Story, WireVersion, ms};
 
 stories! {
     /// The second version exits as soon as it starts. The first slot fails, and the service rolls back.
@@ -147,5 +147,36 @@ stories! {
             .at("1409ms").scale("web", 3, [2])
             .at("1509ms")
             .settle("60s", [0, 2])
+    }
+
+    /// A concurrent removal leaves all slots without an owner. A slow node then has the deploy's service and rollout,
+    /// but not yet the previous revision.
+    slot_behind_canaries_waits_for_the_record_of_its_revision {
+        Story::cluster(7)
+            .seed(62)
+            .start(Start::Joined)
+            .network("{latency: loopback, jitter: 1ms}")
+            .service("{name: web, replicas: 15, rollout: {canary: 3, parallelism: 0}}")
+            .service("{name: a, replicas: 1}")
+            .service("{name: b, replicas: 1}")
+            .at("5s").deploy([5])
+            .at("10s").inject(HostFault::Slow(3000), [0, 1, 3, 4])
+            .at("10100ms").remove([4])
+            .at("10350ms").deploy([1])
+            .at("12s")
+            .settle("100s", [0, 1, 2, 3, 4, 5, 6])
+    }
+
+    /// The removal is not on disk yet, so the view still has the first version. No record will keep it.
+    deploy_just_after_a_removal_has_no_previous_revision {
+        Story::cluster(2)
+            .seed(270_105_011_458)
+            .service("{name: web, replicas: 1, bad-version: 2, rollout: {on-failure: rollback}}")
+            .at("100ms").inject(HostFault::SlowDisk(ms(5000)), [1])
+            .at("1100ms").deploy([0])
+            .at("1200ms").remove([1])
+            .at("1300ms").deploy([1])
+            .at("1400ms")
+            .settle("150s", [1])
     }
 }
