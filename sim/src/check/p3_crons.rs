@@ -142,10 +142,12 @@ fn is_past(world: &World, key: &ServiceKey, due: u64, cron: &Cron) -> bool {
 fn is_displaced_by_overlap(world: &World, key: &ServiceKey, due: u64) -> bool {
     let first = (key.clone(), 0);
     let all = world.truth.cron_starts.range(first..).take_while(|((service, _), _)| service == key);
-    let finish = |run: u64| world.truth.last_finish_of_run(key, run);
-    all.map(|((_, run), _)| *run).any(|run| {
-        run > due || run < due && (finish(run).is_none() || finish(run).is_some_and(|at| wall_s(at) + 2 >= due))
-    })
+    let was_active = |run: u64| {
+        // A host that has not heard of a run's end repeats it.
+        let last_end = world.truth.cron_ends.get(&(key.clone(), run));
+        world.truth.last_finish_of_run(key, run).is_none() || last_end.is_some_and(|at| wall_s(*at) + 2 >= due)
+    };
+    all.map(|((_, run), _)| *run).any(|run| run > due || (run < due && was_active(run)))
 }
 
 /// Runs that started but are neither done, running nor replaced.

@@ -85,13 +85,15 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 && row(world, &service)
                     .is_some_and(|row| row.from.is_some() && row.state() != Some(RolloutState::Paused))
         };
-        // A version that has no room or no replicas cannot fail, so it is not rolled back.
+        // A version that has no replicas, or no host that suits it and has room, cannot fail, so it is not rolled back.
         let is_wanted = specification.mode != Mode::Replicated(0);
+        let first = ReplicaKey { service: service.clone(), slot: Slot::Number(1) };
         let was_tried = || {
             is_wanted
                 && !p3_dependencies::waits(world, &service, &specification)
                 && (!behaviour.is_exclusive || expected::has_voters(world))
-                && expected::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some()
+                && expected::with_capacity(world, &behaviour.reserve, i32::MIN, Some((&first, &specification)))
+                    .is_some()
         };
         let asks_for_it = line.rollout.update.on_failure == FailureAction::Rollback;
         if asks_for_it && behaviour.is_bad() && has_way_back() && was_tried() {

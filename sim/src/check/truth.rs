@@ -188,6 +188,8 @@ pub(crate) struct Truth {
     pub(crate) failed: BTreeSet<(ServiceKey, u64)>,
     /// When a process of each cron run last started, by service and due time.
     pub(crate) cron_starts: BTreeMap<(ServiceKey, u64), Nanos>,
+    /// When a process of each cron run last succeeded, by service and due time. Repeated slots count too.
+    pub(crate) cron_ends: BTreeMap<(ServiceKey, u64), Nanos>,
     /// Where each replica ran over time. Set only if a report was requested.
     pub(crate) stays: Option<Stays>,
 }
@@ -244,6 +246,9 @@ impl Truth {
             *succeeded = true;
         }
         self.finished.entry((replica.clone(), version)).or_insert((host, at));
+        if let Slot::Run(due, _) = replica.slot {
+            self.cron_ends.insert((replica.service.clone(), due), at);
+        }
     }
 
     /// Where and when a job slot succeeded at this version, if it did.
