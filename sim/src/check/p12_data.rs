@@ -128,7 +128,12 @@ pub(crate) fn check_retirement(world: &mut World, no: HostNo, id: GroupId, kind:
     let Some(group) = view.data_groups().get(&id) else { return };
     let is_unheard = |(name, (since, files)): (&VolumeName, &(Hlc, Files))| {
         let own = world.by_id.get(&group.home).and_then(|home| world.store(*home).places.get(name));
+        // The record of a home that has returned to a snapshot may end before this cut. The next lineage then shows the
+        // point to be a fork, and `find_hidden_fork` checks that it is set aside.
+        let published = group.lineages.get(name).zip(files.mark.as_ref());
+        let is_beyond_record = published.is_some_and(|(live, cut)| !live.contains(cut) && !live.has_left(cut));
         group.members.get(name) == Some(since)
+            && !is_beyond_record
             && world.data.unheard.contains(&files.version)
             && own.is_some_and(|own| !world.data.includes(own.version, files.version))
     };
