@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use dunlin_gossip::model::{InterfaceAddress, Port, PublishScope, ServiceKey};
 use dunlin_network::{OpenPort, subnet_of};
 
-use super::service_network::{SMALL, containers, rules};
+use super::service_network::{SMALL, containers, may_reuse_address, rules};
 use super::subjects::Subjects;
 use super::{Broken, expected, node_view};
 use crate::operators::{service, service_key};
@@ -111,9 +111,10 @@ fn fault(world: &World, all: &[Published], host: &Host, open: &OpenPort) -> Opti
         return Some(format!("host {no} opens {port} of {service} at {}, although {why}", interface.address));
     }
     open.backends.iter().find_map(|backend| {
-        let reached = &deliver(world, host, *backend.ip())?.replica;
+        let process = deliver(world, host, *backend.ip())?;
+        let reached = &process.replica;
         let is_right = reached.service == *service && published.target.is_none_or(|target| target == backend.port());
-        (!is_right)
+        (!is_right && !may_reuse_address(world, host, process))
             .then(|| format!("a client of {port} on host {no} asks for {service} and reaches {reached} at {backend}"))
     })
 }

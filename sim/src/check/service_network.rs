@@ -54,6 +54,14 @@ fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4A
     containers(host).find(|(address, _)| *address == target).map(|(_, process)| process)
 }
 
+/// True if a process may have an address that `sender` still knows as another container's. A host that has returned to
+/// a snapshot cannot know which addresses it has given out since.
+pub(super) fn may_reuse_address(world: &World, sender: &Host, process: &Process) -> bool {
+    let mut runs = world.truth.runs.get(&process.replica).into_iter().flatten();
+    let has_caught_up = world.checks.is_settled && world.faults.is_judged(sender.no);
+    !has_caught_up && runs.any(|run| world.hosts[run.host as usize].has_old_disk)
+}
+
 /// All addresses in a small world. In a large one, a few from an offset that depends on `turn`.
 fn sample(world: &World, all: Vec<Ipv4Addr>, turn: usize) -> impl Iterator<Item = Ipv4Addr> + use<> {
     let count = all.len();
@@ -90,7 +98,8 @@ fn misdelivery(world: &World, network: &ServiceNetwork, host: &Host) -> Option<S
         for service in rules.names.keys() {
             let mut reached =
                 sample(world, backends(rules, service), turn).filter_map(|to| deliver(world, host, source, to));
-            if let Some(wrong) = reached.find(|process| process.replica.service != *service) {
+            let is_wrong = |it: &&Process| it.replica.service != *service && !may_reuse_address(world, host, it);
+            if let Some(wrong) = reached.find(is_wrong) {
                 return Some(format!("{from} on host {no} asks for {service} and reaches {}", wrong.replica));
             }
         }

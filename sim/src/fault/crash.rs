@@ -116,6 +116,7 @@ impl World {
                 let differs = host.disk.image.differs(&mut image);
                 host.disk.image = image;
                 if differs {
+                    host.has_old_disk = true;
                     self.faults.count_effect("old-disk");
                     self.disk_replaced(no);
                 }
@@ -220,6 +221,7 @@ impl World {
             let host = &mut self.hosts[*no as usize];
             let was_half_dead = host.is_half_dead();
             host.recover(self.now);
+            host.processes.is_calm = true;
             if !host.is_up() {
                 host.is_on = true;
                 self.queue.push(self.now + MS, Event::AgentStarts { host: *no, power: host.power });

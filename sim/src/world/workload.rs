@@ -212,6 +212,8 @@ pub(crate) enum Effect {
 /// The processes of one host.
 #[derive(Debug, Default)]
 pub(crate) struct Processes {
+    /// True once no start fails at random. A run of such failures could outlast any time to settle.
+    pub(crate) is_calm: bool,
     pub(crate) all: BTreeMap<AllocId, Process>,
 }
 
@@ -350,7 +352,8 @@ impl Processes {
             return vec![Effect::Report { after: MS, event: DriverEvent::StartFailed { alloc, attempt, failure } }];
         }
         let behaviour = Behaviour::of(&spec.workload);
-        let fails = behaviour.fail_one_in > 0 && rng.below(behaviour.fail_one_in) == 0;
+        let is_drawn = behaviour.fail_one_in > 0 && rng.below(behaviour.fail_one_in) == 0;
+        let fails = is_drawn && (behaviour.fail_one_in == 1 || !self.is_calm);
         let step = if fails { ProcessStep::FailsToStart } else { ProcessStep::Up };
         let stage = Stage::Starting;
         let lease = spec.lease;
