@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Cron, MissedPolicy, Overlap, Phase, ReplicaKey, ServiceKey, Slot, SlotResult};
+use dunlin_gossip::model::{Allocation, Cron, MissedPolicy, Overlap, ReplicaKey, ServiceKey, Slot, SlotResult};
 use dunlin_gossip::time::Wall;
 
 use super::View;
@@ -24,6 +24,9 @@ pub(crate) const MOST_RUNS: usize = 64;
 /// How long a run waits for the one that it replaces, beyond its time to stop. A guess: enough for the kill and its
 /// news. The wait has an end, so that a process which cannot be killed does not stop the schedule.
 const KILL_TIME_S: u64 = 10;
+/// No slot starts this shortly before its run is replaced. Two nodes' clocks can be that far apart, so another node may
+/// have stopped the slot for the next run already.
+const CLOSING_S: u64 = 10;
 
 /// The run state of all cron services.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +48,8 @@ struct Runs {
     stopping: (u64, u64),
     /// True while the open run waits for that one.
     is_waiting: bool,
+    /// True while the open run is about to be replaced.
+    is_closing: bool,
     /// Runs that were due before this count as ended, even without finish records.
     floor: u64,
     /// When the next run is due, as of the last evaluation.
@@ -88,6 +93,7 @@ impl Runs {
             replaced: 0,
             stopping: (0, 0),
             is_waiting: false,
+            is_closing: false,
             floor: 0,
             next: None,
         }
@@ -119,7 +125,8 @@ impl Runs {
         let may_begin = |run: u64| is_fresh(run) && !is_over(run);
         // A run from an earlier deploy is not open, but may still be running.
         let is_free = open.is_empty() && !going.iter().any(|run| *run > self.floor && !is_over(*run));
-        let was_waiting = core::mem::take(&mut self.is_waiting);
+        let was_held = self.is_held();
+        self.is_waiting = false;
         match self.cron.overlap {
             Overlap::Allow => {
                 let places = MOST_RUNS.saturating_sub(open.len());
@@ -150,11 +157,18 @@ impl Runs {
         }
         let ends = open.iter().filter(|run| !self.begun.contains(run)).filter_map(|run| Some(run + window?));
         let wait_end = self.is_waiting.then_some(self.stopping.1);
-        let again = ends.filter(|at| *at > now).chain(next).chain(wait_end).min();
+        let is_replaceable = self.cron.overlap == Overlap::Replace && !open.is_empty();
+        let closes_at = next.filter(|_| is_replaceable).map(|next| next.saturating_sub(CLOSING_S));
+        let again = ends.chain(closes_at).filter(|at| *at > now).chain(next).chain(wait_end).min();
+        self.is_closing = closes_at.is_some_and(|at| at <= now);
         self.next = next;
         let old = core::mem::replace(&mut self.open, open.clone());
-        let touched = if was_waiting == self.is_waiting { &old ^ &open } else { &old | &open };
+        let touched = if was_held == self.is_held() { &old ^ &open } else { &old | &open };
         RunChanges { touched, again }
+    }
+
+    const fn is_held(&self) -> bool {
+        self.is_waiting || self.is_closing
     }
 
     /// Begins the wait for a replaced run, once for each run. Returns true while that wait lasts.
@@ -239,21 +253,14 @@ impl View {
         self.crons.0.get(service).is_some_and(|runs| runs.open.contains(&due))
     }
 
-    /// True while a service's open run waits for the stop of the run that it replaces.
-    pub(super) fn awaits_replaced_run(&self, service: &ServiceKey) -> bool {
-        self.crons.0.get(service).is_some_and(|runs| runs.is_waiting)
+    /// True while a service's open run waits for the stop of the run that it replaces, or is about to be replaced.
+    pub(super) fn is_run_held(&self, service: &ServiceKey) -> bool {
+        self.crons.0.get(service).is_some_and(Runs::is_held)
     }
 
     /// True if a later run replaces this one.
     pub(crate) fn is_replaced(&self, service: &ServiceKey, due: u64) -> bool {
         self.crons.0.get(service).is_some_and(|runs| runs.cron.overlap == Overlap::Replace && due < runs.replaced)
-    }
-
-    /// True if an allocation may be stopping for the next run. Its node's clock can be ahead of this node's, which must
-    /// not start the slot again.
-    pub(super) fn may_be_replaced(&self, alloc: &Allocation) -> bool {
-        alloc.phase == Phase::Stopping
-            && self.crons.0.get(&alloc.replica.service).is_some_and(|runs| runs.cron.overlap == Overlap::Replace)
     }
 
     /// The due time below which all runs have ended. It uses only finish records stamped before `moment`, which other
@@ -317,6 +324,21 @@ mod tests {
         assert_eq!(runs.next, Some(10 * HOUR));
         assert_eq!(open(&mut runs, 10, 0, &[], &[]), [10]);
         assert!(open(&mut runs, 10, 60, &[], &[(10, 10 * HOUR + 30)]).is_empty());
+    }
+
+    #[test]
+    fn run_is_held_just_before_it_is_replaced() {
+        let mut runs = Runs::new(Cron { overlap: Overlap::Replace, ..hourly() });
+        let claimed = BTreeSet::from([10 * HOUR]);
+        let closes_at = 11 * HOUR - CLOSING_S;
+        assert_eq!(runs.judge(closes_at - 1, &claimed, &claimed, &[], GRACE_S).again, Some(closes_at));
+        assert!(!runs.is_held());
+
+        runs.judge(closes_at, &claimed, &claimed, &[], GRACE_S);
+        assert!(runs.is_held());
+
+        assert_eq!(open(&mut runs, 11, 0, &[], &[]), [11]);
+        assert!(!runs.is_held());
     }
 
     #[test]

@@ -330,8 +330,7 @@ impl View {
 
     fn covers(&self, node: NodeId, alloc: &Allocation, revision: RevisionId) -> bool {
         let has_ended = || !alloc.holds_resources() && alloc.revision == revision && self.is_current_run(alloc);
-        let is_active = alloc.phase.is_live() || self.may_be_replaced(alloc);
-        (is_active && self.is_owner_up(node)) || (has_ended() && !self.is_result_lost(node, alloc))
+        (alloc.phase.is_live() && self.is_owner_up(node)) || (has_ended() && !self.is_result_lost(node, alloc))
     }
 
     /// True if no allocation at this revision covers the replica.

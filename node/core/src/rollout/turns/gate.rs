@@ -5,7 +5,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, UpdateOrder};
 use dunlin_gossip::time::Instant;
 
-use super::{Turns, lacks_revision_behind_canaries};
+use super::Turns;
 use crate::view::{InForce, View};
 
 impl Turns {
@@ -19,13 +19,11 @@ impl Turns {
         if current.service.mode.job().is_some() {
             return view.is_open_slot(replica, &current).then_some(current);
         }
-        // The records of a deploy may arrive apart. A slot behind canaries waits for that of the previous revision.
-        let must_wait = lacks_revision_behind_canaries(view, &replica.service, current.revision);
-        let has_previous = must_wait || view.kept(&replica.service).next().is_some();
-        if !matches!(replica.slot, Slot::Number(_)) || !has_previous || self.has_turn(view, replica, &current, now) {
+        let may_roll = matches!(replica.slot, Slot::Number(_)) && view.kept(&replica.service).next().is_some();
+        if !may_roll || self.has_turn(view, replica, &current, now) {
             return Some(current);
         }
-        (!must_wait).then(|| view.previous_version(replica).unwrap_or(current))
+        Some(view.previous_version(replica).unwrap_or(current))
     }
 
     /// True if a replica may leave its old revision now.
