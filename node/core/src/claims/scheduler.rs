@@ -229,12 +229,15 @@ impl Scheduler {
         has_changed && self.draining.is_overdue()
     }
 
-    /// Continues the rollouts whose pause between two slots is over.
+    /// Continues the rollouts whose pause between two slots, or whose wait for a record, is over.
     pub(crate) fn advance_rollouts(&mut self, cluster: Snapshot<'_>, now: Instant) {
         for service in self.turns.take_due(now) {
             self.turns.advance(cluster.view, &service, now);
             self.mark_outdated(cluster, &service);
             self.mark_draining(cluster.view, &service, now);
+        }
+        for service in self.turns.take_ended_waits(now) {
+            self.mark_service(cluster, &service);
         }
     }
 

@@ -38,6 +38,7 @@ pub(crate) struct Turns {
     known: BTreeMap<ServiceKey, u32>,
     /// Replicas whose turn has come, and that have no owner or need not wait for it.
     opened: Vec<ReplicaKey>,
+    revision_waits: BTreeMap<ServiceKey, gate::RevisionWait>,
 }
 
 /// The observed progress of one rollout.
@@ -139,6 +140,7 @@ impl Turns {
     pub(crate) fn advance(&mut self, view: &View, service: &ServiceKey, now: Instant) {
         let Some(current) = view.services().get(service) else {
             self.services.remove(service);
+            self.revision_waits.remove(service);
             return;
         };
         let Mode::Replicated(all) = current.service.mode else { return };
@@ -189,7 +191,8 @@ impl Turns {
 
     /// When the next timer expires.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.services.values().filter_map(|progress| progress.due).min()
+        let waits = self.revision_waits.values().filter_map(|wait| wait.until);
+        self.services.values().filter_map(|progress| progress.due).chain(waits).min()
     }
 }
 
@@ -385,15 +388,6 @@ impl Progress {
 fn canary(view: &View, service: &ServiceKey, revision: RevisionId) -> Option<Canary> {
     let (_, order) = view.rollout(service)?;
     unpromoted(order).filter(|_| order.of == revision && !view.is_rolled_back(service) && !planted(Bug::CanaryIgnored))
-}
-
-/// True if slots wait for the canaries of this revision, and this node lacks the revision that they run meanwhile.
-fn lacks_revision_behind_canaries(view: &View, service: &ServiceKey, revision: RevisionId) -> bool {
-    view.rollout(service).is_some_and(|(_, order)| {
-        order.of == revision
-            && order.from.is_some_and(|from| view.at_revision(service, from).is_none())
-            && awaits_canaries(view, service, order)
-    })
 }
 
 /// The canary settings of a rollout, unless it was promoted.

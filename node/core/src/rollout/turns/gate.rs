@@ -1,12 +1,26 @@
 //! Answers the scheduler's questions about rollouts: which revision a replica is due to run, and whether its turn has
 //! come.
 
-use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, UpdateOrder};
-use dunlin_gossip::time::Instant;
+use alloc::vec::Vec;
 
-use super::Turns;
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, UpdateOrder};
+use dunlin_gossip::time::{Duration, Instant};
+
+use super::{Turns, awaits_canaries};
 use crate::view::{InForce, View};
+
+/// How long slots wait for the record of their previous revision. A sync (5 s) brings it if any peer has it.
+const REVISION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The wait of one attempt's slots for the record of their previous revision.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RevisionWait {
+    attempt: Hlc,
+    /// None once the wait is over.
+    pub(super) until: Option<Instant>,
+}
 
 impl Turns {
     /// The revision at which a replica without an owner starts. Before its turn that is the previous revision, so that
@@ -19,11 +33,45 @@ impl Turns {
         if current.service.mode.job().is_some() {
             return view.is_open_slot(replica, &current).then_some(current);
         }
+        if self.awaits_previous_revision(view, replica, &current, now) {
+            return None;
+        }
         let may_roll = matches!(replica.slot, Slot::Number(_)) && view.kept(&replica.service).next().is_some();
         if !may_roll || self.has_turn(view, replica, &current, now) {
             return Some(current);
         }
         Some(view.previous_version(replica).unwrap_or(current))
+    }
+
+    /// True while a slot behind canaries waits for the revision that it should run, because the records of a deploy
+    /// may arrive apart. The wait has an end, because that record may never come.
+    fn awaits_previous_revision(&mut self, view: &View, replica: &ReplicaKey, current: &InForce, now: Instant) -> bool {
+        let service = &replica.service;
+        let Some((_, order)) = view.rollout(service) else { return false };
+        let is_missing = order.of == current.revision
+            && order.from.is_some_and(|from| view.at_revision(service, from).is_none())
+            && awaits_canaries(view, service, order);
+        if !is_missing || self.has_turn(view, replica, current, now) {
+            return false;
+        }
+
+        let begun = RevisionWait { attempt: order.attempt, until: Some(now + REVISION_TIMEOUT) };
+        let wait = self.revision_waits.entry(service.clone()).or_insert(begun);
+        if wait.attempt != order.attempt {
+            *wait = begun;
+        }
+        wait.until.is_some()
+    }
+
+    /// Takes the services whose slots no longer wait for their previous revision.
+    pub(crate) fn take_ended_waits(&mut self, now: Instant) -> Vec<ServiceKey> {
+        let mut ended = Vec::new();
+        for (service, wait) in &mut self.revision_waits {
+            if wait.until.take_if(|until| *until <= now).is_some() {
+                ended.push(service.clone());
+            }
+        }
+        ended
     }
 
     /// True if a replica may leave its old revision now.

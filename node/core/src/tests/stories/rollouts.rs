@@ -270,6 +270,30 @@ fn canary_waits_for_promotion_and_failover_keeps_old_version() {
 }
 
 #[test]
+fn slots_behind_canaries_start_if_their_revision_never_arrives() {
+    let mut cluster = Cluster::new(1);
+    let canary = Some(Canary { count: 1, promotion: Promotion::ByHand });
+    let policy = RolloutPolicy { canary, ..RolloutPolicy::default() };
+    cluster.deploy_with(0, &[("web", version(2, "1"))], policy);
+    cluster.until("two are up", 5, |f| f.is_up("web", 2));
+    cluster.deploy_with(0, &[("web", version(2, "2"))], policy);
+    cluster.until("the canary is up", 10, |f| running(f, "2") == 1 && f.is_up("web", 2));
+
+    let now = cluster.now;
+    let wall = cluster.wall();
+    let node = cluster.hosts[0].node.as_mut().expect("the agent runs");
+    let (previous, _) = node.view().kept(&key("web")).next().expect("it is kept");
+    let deletion = (RecordId::revision(&key("web"), previous), None);
+    node.gossip.write_internal(now, wall, vec![deletion], &mut node.gossip_out).expect("it is written");
+    cluster.run(Duration::from_secs(2));
+
+    scale(&mut cluster, 0, 3);
+    cluster.run(Duration::from_secs(8));
+    assert!(cluster.is_up("web", 2), "{}", cluster.describe());
+    cluster.until("the added slot starts", 5, |f| f.is_up("web", 3));
+}
+
+#[test]
 fn failover_keeps_old_version_under_default_policy() {
     let mut cluster = Cluster::new(4);
     let of = |number| {
