@@ -396,7 +396,7 @@ stories! {
     }
 
     /// Protection joins two volumes into one group, just as the service of the first stops for its move.
-    move_does_not_take_along_the_data_of_a_service_that_runs {
+    move_seals_no_data_of_a_service_that_still_runs {
         Story::cluster(2).seed(4).start(Start::Running).service(SLOW_DB).service(APP)
             .at("1s").order(Order::Data(DataOrder::Move), [1])
             .at("3s").order(Order::Data(DataOrder::Protect), [0])

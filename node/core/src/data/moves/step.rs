@@ -367,7 +367,7 @@ impl Step<'_> {
                 self.run.phase = sealing;
             } else if self.users().next().is_some() {
                 // The next attempt copies that data while all services run.
-                return Err(MoveFailure::Transient("data of other running services has joined it".to_string()));
+                return Err(MoveFailure::Transient("data of other running services has joined the move".to_string()));
             } else {
                 self.begin_transfer(sealing);
             }

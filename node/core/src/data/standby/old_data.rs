@@ -250,7 +250,8 @@ impl OldDataKeeper {
 
     /// True while the shell saves or releases some of this data. An operator may have made it the live data meanwhile.
     pub(super) fn is_putting_away(&self, names: &[VolumeName]) -> bool {
-        self.tasks.values().any(|task| task.is_running && overlaps(&task.touched, names))
+        let mut touched = self.tasks.values().filter(|task| task.is_running).flat_map(|task| task.touched.keys());
+        touched.any(|old| names.iter().any(|name| are_nested(old, name)))
     }
 
     pub(super) fn on_point(&mut self, point: SetAsidePoint) {
@@ -369,9 +370,9 @@ impl OldDataKeeper {
                     effects.batch.push(write_old_data(*id, next.as_ref()));
                 }
             } else if let Some(step) = task.choose_step(view, old, now) {
-                let only_looks =
+                let is_inquiry =
                     matches!(step, OldDataStep::Find(_) | OldDataStep::FindPoint(_) | OldDataStep::Compare(..));
-                task.touched = if only_looks { MovedData::new() } else { view.old_members(old) };
+                task.touched = if is_inquiry { MovedData::new() } else { view.old_members(old) };
                 task.is_running = true;
                 task.fate = Some(old.fate);
                 effects.commands.push(CopyCommand::OldData { id: *id, group: old.group, step });
