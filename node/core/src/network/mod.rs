@@ -202,6 +202,9 @@ impl Network {
             self.address_book.continue_after(Ipv4Addr::new(0, 0, 0, last));
         }
         others.iter().chain(held).for_each(|address| self.address_book.continue_after(*address));
+        if !held.is_empty() || !others.is_empty() {
+            self.address_book.skip_ahead();
+        }
         self.address_book.set_used(others.iter().chain(held).copied().collect(), now);
         for address in held {
             self.subnets.mark_used(subnet_of(*address), wall);

@@ -18,6 +18,8 @@ use crate::map::gateway;
 
 /// The quarantine of a freed address: it is not reused for at least this long.
 pub const ADDRESS_REST: Duration = Duration::from_secs(60);
+/// A guess at the most containers that start after a host's newest one, and end again.
+const SKIPPED_ADDRESSES: u8 = 32;
 
 /// Tracks which container addresses of one host are in use, and allocates free ones.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +38,11 @@ impl AddressBook {
     /// `newest` were used most recently.
     pub fn continue_after(&mut self, newest: Ipv4Addr) {
         [.., self.cursor] = newest.octets();
+    }
+
+    /// Leaves the next addresses for last. An earlier agent may have given them out and freed them just before its end.
+    pub const fn skip_ahead(&mut self) {
+        self.cursor = self.cursor.wrapping_add(SKIPPED_ADDRESSES);
     }
 
     /// Sets the addresses that are in use. Any other address that was in use counts as freed at `now`.

@@ -146,6 +146,24 @@ fn restarted_container_keeps_its_address_and_a_new_one_never_gets_a_recent_addre
 }
 
 #[test]
+fn restarted_agent_does_not_reuse_the_address_that_was_given_out_last() {
+    let mut cluster = cluster_with_network(1);
+    cluster.deploy(0, &[("web", containers(1))]);
+    cluster.until("web is reachable", 5, |f| is_reachable(f, "web", 1));
+    add(&mut cluster, 0, "db", containers(1));
+    cluster.until("db is reachable", 5, |f| is_reachable(f, "db", 1));
+    let freed = addresses(&cluster, "db");
+    cluster.deploy(0, &[("web", containers(1))]);
+    cluster.until("only web runs", 20, |f| f.hosts[0].running.len() == 1);
+    cluster.run(Duration::from_secs(1));
+
+    restart(&mut cluster, 0);
+    add(&mut cluster, 0, "cache", containers(1));
+    cluster.until("cache runs", 15, |f| is_reachable(f, "cache", 1));
+    assert!(addresses(&cluster, "cache").is_disjoint(&freed));
+}
+
+#[test]
 fn container_in_a_peer_namespace_shares_address_and_networks_also_after_a_move() {
     let mut cluster = cluster_with_network(1);
     let vpn = key("vpn").service;
