@@ -344,6 +344,10 @@ impl Processes {
                     return vec![Effect::Report { after: MS, event }];
                 }
                 Stage::Starting => return Vec::new(),
+                // The agent has repeated its command before it has read the reports. A failed start is tried again.
+                Stage::Ended(exit) if process.attempt == attempt && exit != Exit::Lost => {
+                    return vec![Effect::Report { after: MS, event: DriverEvent::Exited { alloc, attempt, exit } }];
+                }
                 Stage::Ended(_) => {}
             }
         }

@@ -20,7 +20,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DriverCommand {
     /// Starts an allocation. The driver replies `Started` or `StartFailed`, and later `Exited`. If the allocation
-    /// already runs, it replies `Started` again.
+    /// already runs, it replies `Started` again, and if this attempt has ended, `Exited`.
     Start(Box<StartSpec>),
     /// Stops any attempt of an allocation: the stop signal, then SIGKILL after the grace period. The driver replies
     /// `Exited`, at once if nothing runs.
