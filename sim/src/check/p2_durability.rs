@@ -31,7 +31,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             let place = format!("acknowledged by host {} with stamp {}", write.by, write.hlc);
             for register in &write.registers {
                 let siblings = node_view::siblings(node, register);
-                let is_kept = write.is_among(siblings) || siblings.is_empty() && is_collected(world, node, write);
+                let is_kept =
+                    write.is_among(siblings) || siblings.is_empty() && is_collected(world, node, write, register);
                 if !is_kept {
                     return broken(
                         Subjects::of_hosts([host.no, write.by]),
@@ -60,10 +61,12 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// True if the stack was removed later, and long enough ago for garbage collection.
-fn is_collected(world: &World, node: &Node, write: &AckedWrite) -> bool {
-    let is_removal =
-        |other: &&AckedWrite| other.services.is_empty() && other.registers.contains(&RecordId::stack(&stack()));
+/// True if the stack was removed or the register deleted later, and long enough ago for garbage collection.
+fn is_collected(world: &World, node: &Node, write: &AckedWrite, register: &RecordId) -> bool {
+    let is_removal = |other: &&AckedWrite| {
+        other.deleted.contains(register)
+            || (other.services.is_empty() && other.registers.contains(&RecordId::stack(&stack())))
+    };
     let settled = node.gossip().state().settled_below().0;
     let mut removals = world.operator.acked_writes.iter().filter(is_removal);
     removals.any(|removal| removal.hlc >= write.hlc && removal.hlc < settled)

@@ -31,6 +31,10 @@ impl World {
             write.registers = core::iter::once(RecordId::wave(&stack())).chain(staged).collect();
             self.faults.count_effect("waves");
         }
+        let is_deleted = |register: &&RecordId| {
+            node_view::siblings(node, register).iter().any(|it| write.wrote_it(it) && it.payload().is_none())
+        };
+        write.deleted = write.registers.iter().filter(is_deleted).cloned().collect();
         if is_of_next && !write.services.is_empty() {
             write.registers.push(p2_unknown_kinds::register());
             self.faults.count_effect("unknown-kinds");

@@ -127,6 +127,8 @@ pub(crate) struct AckedWrite {
     pub(crate) replaces: Vec<(ServiceKey, u64)>,
     /// The registers that it wrote.
     pub(crate) registers: Vec<RecordId>,
+    /// Those of them that it deleted.
+    pub(crate) deleted: Vec<RecordId>,
     /// The hosts whose disks are known to hold it. Others may hold it too.
     pub(crate) holders: BTreeSet<HostNo>,
 }
@@ -141,7 +143,7 @@ impl AckedWrite {
         let orders = orders.map(RecordId::node_orders);
         let named = services.iter().map(RecordId::service);
         let registers = whole.into_iter().chain(named).chain(rollouts).chain(orders).collect();
-        Self { hlc, by, author, services, replaces, registers, holders: BTreeSet::new() }
+        Self { hlc, by, author, services, replaces, registers, deleted: Vec::new(), holders: BTreeSet::new() }
     }
 
     /// True if these records include the write, or a later one whose author had seen it.
