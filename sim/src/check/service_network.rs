@@ -3,7 +3,7 @@
 //! The checker traces imaginary packets through the rules of the sending and the receiving host, and finds the
 //! container that really has the address. At every check:
 //!
-//! - a packet to a virtual address reaches no container of another service;
+//! - a packet to a virtual address reaches no container of another service, except as [`may_reuse_address`] says;
 //! - no packet reaches a container that shares no network with the sender;
 //! - no two containers of one host have the same address.
 //!
@@ -59,7 +59,7 @@ fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4A
 pub(super) fn may_reuse_address(world: &World, sender: &Host, process: &Process) -> bool {
     let mut runs = world.truth.runs.get(&process.replica).into_iter().flatten();
     let has_caught_up = world.checks.is_settled && world.faults.is_judged(sender.no);
-    !has_caught_up && runs.any(|run| world.hosts[run.host as usize].has_old_disk)
+    !has_caught_up && runs.any(|run| run.host != sender.no && world.hosts[run.host as usize].has_old_disk)
 }
 
 /// All addresses in a small world. In a large one, a few from an offset that depends on `turn`.

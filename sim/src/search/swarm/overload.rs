@@ -55,8 +55,8 @@ fn keep_only_crashes(scenario: &mut Scenario, rng: &mut Rng) {
     scenario.rebalance = 0;
     scenario.limits = Limits {
         // A host that has measured no lag yet cannot tell late hosts from dead ones, and may take over the replicas of
-        // two. Among few hosts, those exceed a fifth.
-        surplus_moves: Some(Count::Fixed(4 + 2 * replicas / hosts.min(10))),
+        // two hosts. Among few hosts, those of one exceed a tenth.
+        surplus_moves: Some(Count::Fixed(4 + replicas / hosts.min(10) + replicas / hosts)),
         false_positives: Some(Count::Fixed(0)),
         ..Limits::default()
     };
