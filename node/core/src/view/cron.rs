@@ -24,8 +24,8 @@ pub(crate) const MOST_RUNS: usize = 64;
 /// How long a run waits for the one that it replaces, beyond its time to stop. A guess: enough for the kill and its
 /// news. The wait has an end, so that a process which cannot be killed does not stop the schedule.
 const KILL_TIME_S: u64 = 10;
-/// No slot starts this shortly before its run is replaced. Two nodes' clocks can be that far apart, so another node may
-/// have stopped the slot for the next run already.
+/// For this long before a run is replaced, none of its slots is claimed a second time. Two nodes' clocks can be that
+/// far apart, so the slot's owner may have stopped it for the next run already.
 const CLOSING_S: u64 = 10;
 
 /// The run state of all cron services.
@@ -50,6 +50,8 @@ struct Runs {
     is_waiting: bool,
     /// True while the open run is about to be replaced.
     is_closing: bool,
+    /// The slots of the open run that have had a claim. Only `overlap: replace` records them.
+    claimed_slots: BTreeSet<Slot>,
     /// Runs that were due before this count as ended, even without finish records.
     floor: u64,
     /// When the next run is due, as of the last evaluation.
@@ -94,6 +96,7 @@ impl Runs {
             stopping: (0, 0),
             is_waiting: false,
             is_closing: false,
+            claimed_slots: BTreeSet::new(),
             floor: 0,
             next: None,
         }
@@ -125,7 +128,7 @@ impl Runs {
         let may_begin = |run: u64| is_fresh(run) && !is_over(run);
         // A run from an earlier deploy is not open, but may still be running.
         let is_free = open.is_empty() && !going.iter().any(|run| *run > self.floor && !is_over(*run));
-        let was_held = self.is_held();
+        let waits_before = (self.is_waiting, self.is_closing);
         self.is_waiting = false;
         match self.cron.overlap {
             Overlap::Allow => {
@@ -163,12 +166,21 @@ impl Runs {
         self.is_closing = closes_at.is_some_and(|at| at <= now);
         self.next = next;
         let old = core::mem::replace(&mut self.open, open.clone());
-        let touched = if was_held == self.is_held() { &old ^ &open } else { &old | &open };
+        let touched = if waits_before == (self.is_waiting, self.is_closing) { &old ^ &open } else { &old | &open };
         RunChanges { touched, again }
     }
 
-    const fn is_held(&self) -> bool {
-        self.is_waiting || self.is_closing
+    /// Records the slots that have a claim now, and forgets those of the runs that are no longer open.
+    fn record_claims(&mut self, slots: Vec<Slot>) {
+        if self.cron.overlap == Overlap::Replace {
+            self.claimed_slots.extend(slots);
+        }
+        self.claimed_slots.retain(|slot| matches!(slot, Slot::Run(due, _) if self.open.contains(due)));
+    }
+
+    /// True if a slot waits for the stop of the replaced run, or may have been stopped for the next one.
+    fn delays_claim(&self, slot: Slot) -> bool {
+        self.is_waiting || (self.is_closing && self.claimed_slots.contains(&slot))
     }
 
     /// Begins the wait for a replaced run, once for each run. Returns true while that wait lasts.
@@ -211,7 +223,12 @@ impl View {
         // A run is active until its finish record exists, whatever the phase of its claim.
         let going = self.claimed_runs(service, |node, alloc| self.is_up(node) && self.finish(&alloc.replica).is_none());
         let grace_s = self.services().get(service).map_or(0, |current| current.service.spec.stop.grace.as_secs());
-        Some(self.crons.0.get_mut(service)?.judge(wall.0 / 1_000, &claimed, &going, &ended, grace_s))
+        let slots = self.of_service(service).map(|(.., alloc)| alloc.replica.slot).collect();
+
+        let runs = self.crons.0.get_mut(service)?;
+        let changes = runs.judge(wall.0 / 1_000, &claimed, &going, &ended, grace_s);
+        runs.record_claims(slots);
+        Some(changes)
     }
 
     /// The runs of a service that have a claim that matches the predicate.
@@ -253,9 +270,9 @@ impl View {
         self.crons.0.get(service).is_some_and(|runs| runs.open.contains(&due))
     }
 
-    /// True while a service's open run waits for the stop of the run that it replaces, or is about to be replaced.
-    pub(super) fn is_run_held(&self, service: &ServiceKey) -> bool {
-        self.crons.0.get(service).is_some_and(Runs::is_held)
+    /// True while `overlap: replace` keeps a slot of an open run from being claimed.
+    pub(super) fn delays_run(&self, replica: &ReplicaKey) -> bool {
+        self.crons.0.get(&replica.service).is_some_and(|runs| runs.delays_claim(replica.slot))
     }
 
     /// True if a later run replaces this one.
@@ -327,18 +344,23 @@ mod tests {
     }
 
     #[test]
-    fn run_is_held_just_before_it_is_replaced() {
+    fn slot_is_not_claimed_again_just_before_its_run_is_replaced() {
         let mut runs = Runs::new(Cron { overlap: Overlap::Replace, ..hourly() });
+        let [first, second] = [1, 2].map(|n| Slot::Run(10 * HOUR, n));
         let claimed = BTreeSet::from([10 * HOUR]);
         let closes_at = 11 * HOUR - CLOSING_S;
         assert_eq!(runs.judge(closes_at - 1, &claimed, &claimed, &[], GRACE_S).again, Some(closes_at));
-        assert!(!runs.is_held());
+        runs.record_claims([first].into());
+        assert!(!runs.delays_claim(first));
 
-        runs.judge(closes_at, &claimed, &claimed, &[], GRACE_S);
-        assert!(runs.is_held());
+        runs.judge(closes_at, &BTreeSet::new(), &BTreeSet::new(), &[], GRACE_S);
+        runs.record_claims(Vec::new());
+        assert!(runs.delays_claim(first));
+        assert!(!runs.delays_claim(second));
 
         assert_eq!(open(&mut runs, 11, 0, &[], &[]), [11]);
-        assert!(!runs.is_held());
+        runs.record_claims(Vec::new());
+        assert!(runs.claimed_slots.is_empty());
     }
 
     #[test]

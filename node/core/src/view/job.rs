@@ -269,7 +269,7 @@ impl View {
             (Mode::Cron(cron), Slot::Run(due, n)) => {
                 let ledger = self.ledgers.0.get(&replica.service);
                 self.is_open_run(&replica.service, due)
-                    && !self.is_run_held(&replica.service)
+                    && !self.delays_run(replica)
                     && self.finish(replica).is_none()
                     && ledger.is_some_and(|ledger| (1..=ledger.last_open(Some(due), &cron.job)).contains(&n))
             }
