@@ -215,6 +215,11 @@ impl Scheduler {
         self.turns.watch(view, service, now);
     }
 
+    /// True while slots of a service wait for the record of their previous revision.
+    pub(crate) fn is_revision_awaited(&self, service: &ServiceKey) -> bool {
+        self.turns.is_revision_awaited(service)
+    }
+
     /// Handles the timers of the sweep and of drains. True if the deadline of this node's drain has
     /// just passed.
     pub(crate) fn run_timers(&mut self, cluster: Snapshot<'_>, now: Instant, wall: Wall) -> bool {

@@ -24,8 +24,9 @@ impl Node {
         self.release_dependents(None);
         self.scheduler.watch_rollout(&self.view, service, now);
         self.scheduler.mark_own(&self.owned, |replica| replica.service == *service);
-        // This record may be the first to name the revision to run while the service waits for its dependencies.
-        if self.view.is_unstarted(service) {
+        // This record may be the first to name the revision to run while the service waits for its dependencies,
+        // or be the revision for which slots behind canaries wait.
+        if self.view.is_unstarted(service) || self.scheduler.is_revision_awaited(service) {
             self.scheduler.mark_service(snapshot!(self), service);
         }
         self.scheduler.mark_draining(&self.view, service, now);

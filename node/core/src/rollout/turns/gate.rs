@@ -44,11 +44,13 @@ impl Turns {
     }
 
     /// True while a slot behind canaries waits for the revision that it should run, because the records of a deploy
-    /// may arrive apart. The wait has an end, because that record may never come.
+    /// may arrive separately. The wait has an end, because that record may never come.
     fn awaits_previous_revision(&mut self, view: &View, replica: &ReplicaKey, current: &InForce, now: Instant) -> bool {
         let service = &replica.service;
         let Some((_, order)) = view.rollout(service) else { return false };
+        let is_over = |wait: &RevisionWait| wait.attempt == order.attempt && wait.until.is_none();
         let is_missing = order.of == current.revision
+            && !self.revision_waits.get(service).is_some_and(is_over)
             && order.from.is_some_and(|from| view.at_revision(service, from).is_none())
             && awaits_canaries(view, service, order);
         if !is_missing || self.has_turn(view, replica, current, now) {
@@ -60,7 +62,12 @@ impl Turns {
         if wait.attempt != order.attempt {
             *wait = begun;
         }
-        wait.until.is_some()
+        true
+    }
+
+    /// True while slots of a service wait for their previous revision.
+    pub(crate) fn is_revision_awaited(&self, service: &ServiceKey) -> bool {
+        self.revision_waits.get(service).is_some_and(|wait| wait.until.is_some())
     }
 
     /// Takes the services whose slots no longer wait for their previous revision.

@@ -288,9 +288,9 @@ fn slots_behind_canaries_start_if_their_revision_never_arrives() {
     cluster.run(Duration::from_secs(2));
 
     scale(&mut cluster, 0, 3);
-    cluster.run(Duration::from_secs(8));
+    cluster.run(Duration::from_secs(6));
     assert!(cluster.is_up("web", 2), "{}", cluster.describe());
-    cluster.until("the added slot starts", 5, |f| f.is_up("web", 3));
+    cluster.until("the added slot starts", 6, |f| f.is_up("web", 3));
 }
 
 #[test]
