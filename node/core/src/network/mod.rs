@@ -196,14 +196,14 @@ impl Network {
     /// Restores the address state after an agent restart. `held` lists the addresses of the existing allocations,
     /// newest last. The addresses in `others` were in use recently, so their quarantine begins now.
     pub(crate) fn adopt(&mut self, held: &[Ipv4Addr], others: &[Ipv4Addr], now: Instant, wall: Wall) {
+        let [.., random] = hash64(&wall.0.to_be_bytes()).to_be_bytes();
         if self.claims().iter().any(|claim| claim.was_used) {
             // If no address is known, start allocating at a pseudo-random address, not where the earlier agent started.
-            let [.., last] = hash64(&wall.0.to_be_bytes()).to_be_bytes();
-            self.address_book.continue_after(Ipv4Addr::new(0, 0, 0, last));
+            self.address_book.continue_after(Ipv4Addr::new(0, 0, 0, random));
         }
         others.iter().chain(held).for_each(|address| self.address_book.continue_after(*address));
         if !held.is_empty() || !others.is_empty() {
-            self.address_book.skip_ahead();
+            self.address_book.skip_ahead(random);
         }
         self.address_book.set_used(others.iter().chain(held).copied().collect(), now);
         for address in held {

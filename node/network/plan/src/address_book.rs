@@ -41,8 +41,9 @@ impl AddressBook {
     }
 
     /// Leaves the next addresses for last. An earlier agent may have given them out and freed them just before its end.
-    pub const fn skip_ahead(&mut self) {
-        self.cursor = self.cursor.wrapping_add(SKIPPED_ADDRESSES);
+    /// That agent may have skipped ahead too, so `random` varies the distance.
+    pub const fn skip_ahead(&mut self, random: u8) {
+        self.cursor = self.cursor.wrapping_add(SKIPPED_ADDRESSES + random % (3 * SKIPPED_ADDRESSES));
     }
 
     /// Sets the addresses that are in use. Any other address that was in use counts as freed at `now`.
