@@ -5,20 +5,25 @@
 use std::collections::BTreeSet;
 
 use dunlin_gossip::collect::CollectOrdered;
-use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE_DEVICE};
-use dunlin_placement::Room;
+use dunlin_gossip::model::{ReplicaKey, Resources, ServiceSpec, WHOLE_DEVICE};
+use dunlin_placement::{Room, firm_reservation};
 
 use super::Broken;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
+use crate::operators;
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::workload::Process;
 
 /// Checks a host at each process start.
 pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
-    let used = world.truth.used(no);
     let host = &world.hosts[no as usize];
+    let mut used = world.truth.used(no);
+    if !host.capacity.holds(&used) {
+        used = used.minus(&sum_soft_reservations(world, no));
+    }
+
     let further = running(world, no).filter_map(|process| specification(world, process));
     let further = further.fold(Room::default(), |sum, spec| sum.plus(&Room::needed(spec))).further;
     let used = Room { base: used, further };
@@ -54,6 +59,15 @@ pub(super) fn check_learnt(world: &World) -> Result<(), Broken> {
         }
     }
     Ok(())
+}
+
+/// The reservations that a host's containers give up when it is full, because their services state no resources.
+fn sum_soft_reservations(world: &World, no: HostNo) -> Resources {
+    let (services, _) = operators::file(&world.scenario, 1, world.now, world.scenario.hosts);
+    running(world, no)
+        .filter_map(|process| services.get(&process.replica.service.service))
+        .map(|service| service.spec.reservation.minus(&firm_reservation(&service.spec)))
+        .fold(Resources::default(), |sum, soft| sum.plus(&soft))
 }
 
 fn running(world: &World, no: HostNo) -> impl Iterator<Item = &Process> {
@@ -155,6 +169,23 @@ end: 60s
         assert_eq!((world.checks.violations.as_slice(), check_learnt(&world).is_ok()), (&[][..], true));
         world.hosts[0].capacity.cpu_milli = 999;
         assert!(check_learnt(&world).is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn container_without_stated_resources_counts_with_least_default() -> Result<(), String> {
+        let text = "name: x\nabout: y\nhosts: 1\nstart: joined\ncapacity: {cpu-milli: 1000, memory: 8GiB}\n\
+                    service-network: {}\nservices: [{name: web, replicas: 12}]\ntimeline: [{at: 1s, deploy: }]\n\
+                    settle: 30s\nend: 60s\n";
+        let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
+        world.run();
+        assert_eq!(world.truth.used(0).cpu_milli, 1_200);
+        assert_eq!(world.checks.violations, []);
+
+        let replica = world.truth.runs.keys().next().cloned().ok_or("it runs")?;
+        world.hosts[0].capacity.cpu_milli = 119;
+        check(&mut world, 0, &replica);
+        assert!(world.checks.violations.iter().any(|violation| violation.detail.contains("cpu_milli: 120,")));
         Ok(())
     }
 
