@@ -95,7 +95,7 @@ pub struct View {
     /// Services that only some of a stack's concurrent manifests name. Each is in force once its record arrives.
     added: BTreeMap<StackName, BTreeMap<ServiceName, Hlc>>,
     registers: BTreeMap<ServiceKey, Register>,
-    /// The deleted registers of services and rollouts, each with the stamp of its last record.
+    /// The stamp of the last deletion in each register of a service or rollout. A concurrent value may survive it.
     deleted: BTreeMap<RecordId, Hlc>,
     settled: BTreeMap<StackName, settle::StackState>,
     waves: wave::Waves,

@@ -45,6 +45,24 @@ stories! {
             .settle("60s", [])
     }
 
+    /// A scaling keeps the manifest of a deploy, while a removal deletes that deploy's value of `db`. An earlier value
+    /// from the other side of a partition remains. The manifest must not wait for the deleted one.
+    manifest_takes_effect_with_older_value_beside_a_deletion {
+        Story::cluster(4)
+            .start(Start::Joined)
+            .faults_may_miss()
+            .service("{name: web, replicas: 2}")
+            .service("{name: db, replicas: 1}")
+            .at("2s").deploy([0])
+            .at("10s").cut(Cut::Partition, [3])
+            .at("13s").deploy([3])
+            .at("15s").deploy([0])
+            .at("20s").remove([0])
+            .at("20s").scale("web", 3, [2])
+            .at("30s").heal([])
+            .settle("60s", [])
+    }
+
     /// A pipeline deploys on one side of a partition while an autoscaler keeps scaling on the other.
     scaling_across_a_cut_keeps_the_deployed_version {
         Story::cluster(4)

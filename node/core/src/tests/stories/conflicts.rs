@@ -131,6 +131,37 @@ fn update_concurrent_with_removal_survives_restarts_and_tombstone_collection() {
     check(&cluster, "on a new disk");
 }
 
+/// The removal deletes the value of `db` that the scaling's manifest names, but not that of a concurrent older deploy.
+#[test]
+fn older_value_beside_a_deletion_stays_in_force_after_tombstone_collection() {
+    let mut cluster = Cluster::new(3);
+    let deploy = |cluster: &mut Cluster, at, replicas| {
+        cluster.deploy_with(at, &[("web", service(1)), ("db", service(replicas))], RolloutPolicy::default());
+        cluster.run(Duration::from_secs(2));
+    };
+    deploy(&mut cluster, 0, 1);
+    cluster.cut.extend([(0, 2), (1, 2)]);
+    deploy(&mut cluster, 2, 2);
+    deploy(&mut cluster, 0, 3);
+    cluster.cut.insert((0, 1));
+    scale(&mut cluster, 0, "web", 2);
+    remove(&mut cluster, 1);
+    heal(&mut cluster);
+
+    for hours in [0, 3] {
+        cluster.run(Duration::from_secs(hours * 3_600));
+        cluster.kill_agent(0);
+        cluster.boot(0);
+        cluster.run(Duration::from_secs(12));
+        for n in 0..3 {
+            for name in ["web", "db"] {
+                let found = in_force(&cluster, n, name);
+                assert_eq!(found, Some((Mode::Replicated(2), None)), "{name} at n{n} after {hours} h");
+            }
+        }
+    }
+}
+
 #[test]
 fn scale_does_not_drop_service_added_concurrently() {
     let mut cluster = partitioned();
