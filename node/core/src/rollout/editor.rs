@@ -138,13 +138,13 @@ impl<'a> RolloutEditor<'a> {
         // During a first wave, the staged revision is in force on the wave's nodes only. Use the cluster-wide one.
         let asked = || self.cluster.view.last_written(key).map(|(asked, _)| asked);
         let (current, ran) = match self.cluster.view.active_wave(&key.stack) {
+            // The view still has a service whose removal is not on disk yet. Its revisions will not be kept.
+            _ if self.latest_service(key).is_none() => (None, None),
             Some(_) => (asked(), asked()),
             None => {
                 (self.cluster.view.services().get(key).map(|current| current.revision), self.cluster.view.running(key))
             }
         };
-        // The view still has a service whose removal is not on disk yet. Its revision will not be kept.
-        let ran = ran.filter(|_| self.latest_service(key).is_some());
         let in_progress = before.filter(|before| before.of == to && before.undo == undo && current == Some(to));
         let has_failed = |revision| self.cluster.view.has_failed(key, revision, &self.cluster.view.update_policy(key));
         let failed = in_progress.is_some_and(|_| has_failed(to));

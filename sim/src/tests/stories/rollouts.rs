@@ -1,6 +1,17 @@
 //! Rollouts: failed versions roll back, canaries wait for promotion, and no node has to coordinate.
 
+use crate::cli::{RunOptions, run};
 use crate::search::story::{Crash, Cut, HostFault, RolloutCommand, Same, Start, Story, WireVersion, ms};
+
+/// A slow node removes a service and deploys it again. In between, it gets an earlier deploy's rollout record, whose
+/// previous revision the removal deletes.
+#[test]
+fn deploy_just_after_a_removal_ignores_the_removed_canaries() -> Result<(), Box<dyn std::error::Error>> {
+    let seed = 270_105_017_805;
+    let options = RunOptions { scenario: "swarm".to_owned(), nodes: Some(20), seeds: seed..=seed, jobs: 1, json: true };
+    assert_eq!(run(&options)?[0].violations, []);
+    Ok(())
+}
 
 stories! {
     /// The second version exits as soon as it starts. The first slot fails, and the service rolls back.
