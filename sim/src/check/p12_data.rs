@@ -207,8 +207,8 @@ pub(crate) fn record_homes(world: &mut World, no: HostNo) {
     }
 }
 
-/// Checks that a healthy process with data stops only for an operator's order or a shutdown, or because its data has
-/// another home.
+/// Checks that a healthy process with data stops only for an operator's order or a shutdown, because its data has
+/// another home, or because its host's disk has returned to a snapshot from before its claim.
 pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let host = &world.hosts[no as usize];
     let Some(process) =
@@ -227,7 +227,9 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     };
     let was_elsewhere = world.data.homes_elsewhere.get(&no).is_some_and(|at| at + STOP_DELAY > world.now);
     let is_shutting_down = world.data.failover.departing.get(&no) == Some(&(host.boot, true));
+    let is_unknown = host.node.get().is_some_and(|node| node.view().allocation(host.id, alloc).is_none());
     let is_exempt = names.is_empty()
+        || (host.has_old_disk && is_unknown)
         || was_elsewhere
         || is_shutting_down
         || p13_failover::may_stop_for_lease(world, no, process)

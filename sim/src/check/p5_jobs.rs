@@ -62,7 +62,9 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (key, service) in expected::wanted(world) {
         let (Mode::Job(job) | Mode::GlobalJob(job)) = service.mode else { continue };
         let behaviour = Behaviour::of(&service.spec.workload);
-        let has_room = || expected::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some();
+        let first = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
+        let has_room =
+            || expected::with_capacity(world, &behaviour.reserve, i32::MIN, Some((&first, &service))).is_some();
         // `p3_progress` checks whether the slots of a global job had to finish.
         let is_bounded = service.mode.count().is_some_and(|count| count > 0) && job.backoff_limit < u32::MAX;
         let what = if node_view::has_failed(node, &key) {

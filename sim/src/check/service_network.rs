@@ -14,11 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use dunlin_core::Node;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_network::subnet_of;
 
-use super::Broken;
 use super::subjects::Subjects;
+use super::{Broken, node_view};
 use crate::scenario::ServiceNetwork;
 use crate::world::World;
 use crate::world::host::Host;
@@ -148,7 +149,11 @@ fn gap(
     ready: &BTreeMap<&ServiceKey, BTreeSet<Ipv4Addr>>,
 ) -> Option<String> {
     let no = host.no;
-    let Some(rules) = rules(host) else { return Some(format!("host {no} has no rules")) };
+    let Some(rules) = rules(host) else {
+        // A node without a full copy chooses pools only if it knows services.
+        let may_wait = |node: &Node| node.gossip().needs_copy() && node_view::any_service(node).is_none();
+        return (!host.node.get().is_some_and(may_wait)).then(|| format!("host {no} has no rules"));
+    };
     let is_exhausted = rules.routes.len() + rules.plan.subnets.len() >= rules.plan.pools.subnet_count() as usize;
     let outside = host.processes.all.values().find(|process| process.runs() && process.address.is_none());
     if let Some(process) = outside.filter(|_| !is_exhausted) {

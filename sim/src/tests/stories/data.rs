@@ -57,6 +57,21 @@ fn services_do_not_start_with_old_data_while_that_is_saved() -> Result<(), Box<d
 }
 
 stories! {
+    /// The disk returns to a snapshot under a running process. The agent stops that process, which it does not know.
+    home_stops_a_process_that_is_newer_than_its_snapshot {
+        Story::cluster(2)
+            .seed(3)
+            .start(Start::Running)
+            .service(DB)
+            .at("1s").order(Order::Data(DataOrder::NameStandby), [1])
+            .at("29s").inject(HostFault::SaveDisk, [0])
+            .at("54s").order(Order::Data(DataOrder::Restore), [1])
+            .at("59s").crash(Crash::Agents, [0])
+            .at("59100ms").restart(DiskState::Old, [0])
+            .at("80s").order(Order::Data(DataOrder::Restore), [1])
+            .settle("150s", [])
+    }
+
     /// The unit of a VPN stops before the agent.
     standby_takes_over_when_a_shutdown_loses_its_link {
         at_each_step(|story, moment| {

@@ -3,6 +3,20 @@
 use crate::search::story::{Crash, DiskState, HostFault, Start, Story};
 
 stories! {
+    /// A new node is cut off before it has copied anything. It knows no services, so it needs no network.
+    new_node_without_copy_or_services_needs_no_rules {
+        (1..=8).try_for_each(|seed| {
+            Story::cluster(2)
+                .seed(seed)
+                .start(Start::Joined)
+                .service_network("{hosts: 100%}")
+                .at("1s").crash(Crash::Hosts, [1])
+                .at("1100ms").restart(DiskState::Lost, [1])
+                .at("1200ms")
+                .settle("90s", [1])
+        })
+    }
+
     /// The only node with the whole state is lost before the new nodes have copied it.
     new_nodes_get_subnets_without_a_full_copy {
         (1..=8).try_for_each(|seed| {

@@ -30,6 +30,20 @@ stories! {
             .settle("120s", [])
     }
 
+    /// The only host runs a service that must not share it with the job, so the job cannot even fail.
+    job_without_a_suitable_host_stays_pending {
+        Story::cluster(1)
+            .start(Start::Joined)
+            .service(r#"{name: migrate, replicas: 1, finish-after: 5s, bad-version: 2,
+                spec: {"mode": {"Job": {"completions": 1, "parallelism": 0, "backoff_limit": 2, "timeout": null}},
+                    "restart": {"condition": "OnFailure"}}}"#)
+            .service(r#"{name: db, replicas: 1, spec: {"placing": {"affinities":
+                [{"anti": true, "label": null, "service": "migrate", "stack": null, "weight": null}]}}}"#)
+            .at("5s").deploy([0])
+            .at("30s").deploy([0])
+            .settle("120s", [])
+    }
+
     /// The agent's timer fires before it has read the driver's report.
     job_that_ends_in_time_during_a_pause_of_its_agent_succeeds {
         (1..=8).try_for_each(|seed| {
