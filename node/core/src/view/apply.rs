@@ -388,26 +388,6 @@ impl View {
         self.settle(stack)
     }
 
-    /// Records a register's last deletion, even if an older concurrent value has survived it. A missing record also
-    /// counts as deleted if the manifest names it with a stamp in a settled hour, because its tombstone has been
-    /// garbage collected.
-    fn note_deleted(&mut self, state: &State, id: &RecordId) {
-        let siblings = state.siblings(id);
-        let find_forgotten = || {
-            let ServiceKey { stack, service } = service_key(&id.key)?;
-            let (_, manifest) = self.stacks.get(&stack)?;
-            let stamps = if id.kind == Kind::ROLLOUT { &manifest.rollouts } else { &manifest.services };
-            let stamp = *stamps.get(&service)?;
-            let is_missing = siblings.iter().all(|record| record.hlc() < stamp);
-            (is_missing && stamp < state.settled_below()).then_some(stamp)
-        };
-        let tombstones = siblings.iter().filter(|record| record.payload().is_none());
-        match tombstones.map(Record::hlc).chain(find_forgotten()).max() {
-            Some(hlc) => self.deleted.insert(id.clone(), hlc),
-            None => self.deleted.remove(id),
-        };
-    }
-
     /// Updates the indexes of placement rules, volumes and peers after a service changed or was removed.
     pub(super) fn update_indexes(&mut self, service: &ServiceKey) {
         self.index_routes(service);

@@ -95,8 +95,7 @@ pub struct View {
     /// Services that only some of a stack's concurrent manifests name. Each is in force once its record arrives.
     added: BTreeMap<StackName, BTreeMap<ServiceName, Hlc>>,
     registers: BTreeMap<ServiceKey, Register>,
-    /// The stamp of the last deletion in each register of a service or rollout. A concurrent value may survive it.
-    deleted: BTreeMap<RecordId, Hlc>,
+    deleted: BTreeMap<RecordId, settle::Deletion>,
     settled: BTreeMap<StackName, settle::StackState>,
     waves: wave::Waves,
     services: BTreeMap<ServiceKey, InForce>,

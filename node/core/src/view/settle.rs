@@ -9,9 +9,10 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
-use dunlin_gossip::wire::RecordId;
+use dunlin_gossip::state::State;
+use dunlin_gossip::wire::{Kind, Record, RecordId};
 
-use super::{Change, InForce, ServiceChange, View};
+use super::{Change, InForce, ServiceChange, View, service_key};
 
 /// The result of the last full scan of a stack. It exists only if the stack has a manifest and this node is not in its
 /// first wave.
@@ -21,6 +22,14 @@ pub(super) enum StackState {
     InForce,
     /// The manifest waits for a record of this service, and perhaps for others.
     Lacks(ServiceName),
+}
+
+/// The last deletion in the register of a service or rollout.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Deletion {
+    hlc: Hlc,
+    /// True if the register still has a value, which was written concurrently.
+    has_survivor: bool,
 }
 
 impl View {
@@ -33,14 +42,41 @@ impl View {
     /// True if the registers that a manifest names for one service have arrived, or were deleted since.
     fn has_records(&self, stack: &StackName, manifest: &StackManifest, service: &ServiceName) -> bool {
         let key = ServiceKey { stack: stack.clone(), service: service.clone() };
-        let is_deleted = |id: &RecordId, stamp: &Hlc| self.deleted.get(id).is_some_and(|hlc| hlc >= stamp);
         let has_service = |stamp: &Hlc| {
-            self.registers.get(&key).is_some_and(|r| r.hlc >= *stamp) || is_deleted(&RecordId::service(&key), stamp)
+            let decoded = self.registers.get(&key).map(|register| register.hlc);
+            decoded >= Some(*stamp) || self.is_deleted_since(&RecordId::service(&key), *stamp, decoded.is_some())
         };
         let has_rollout = |stamp: &Hlc| {
-            self.rollout(&key).is_some_and(|(hlc, _)| hlc >= stamp) || is_deleted(&RecordId::rollout(&key), stamp)
+            let decoded = self.rollout(&key).map(|(hlc, _)| *hlc);
+            decoded >= Some(*stamp) || self.is_deleted_since(&RecordId::rollout(&key), *stamp, decoded.is_some())
         };
         manifest.services.get(service).is_none_or(has_service) && manifest.rollouts.get(service).is_none_or(has_rollout)
+    }
+
+    /// True if a register was deleted at or after a stamp. If a value has survived the deletion, the view must have
+    /// decoded it: a skipped or unreadable service would otherwise look removed, and its replicas would stop.
+    fn is_deleted_since(&self, id: &RecordId, stamp: Hlc, is_decoded: bool) -> bool {
+        self.deleted.get(id).is_some_and(|deletion| deletion.hlc >= stamp && (is_decoded || !deletion.has_survivor))
+    }
+
+    /// Records the last deletion in the register of a service or rollout.
+    pub(super) fn note_deleted(&mut self, state: &State, id: &RecordId) {
+        let tombstones = state.siblings(id).iter().filter(|record| record.payload().is_none());
+        match tombstones.map(Record::hlc).chain(self.find_collected(state, id)).max() {
+            Some(hlc) => self.deleted.insert(id.clone(), Deletion { hlc, has_survivor: state.value(id).is_some() }),
+            None => self.deleted.remove(id),
+        };
+    }
+
+    /// The stamp that the manifest names for a register, if that record is missing although its hour is settled. The
+    /// record was deleted then, and its tombstone has been garbage collected.
+    fn find_collected(&self, state: &State, id: &RecordId) -> Option<Hlc> {
+        let ServiceKey { stack, service } = service_key(&id.key)?;
+        let (_, manifest) = self.stacks.get(&stack)?;
+        let stamps = if id.kind == Kind::ROLLOUT { &manifest.rollouts } else { &manifest.services };
+        let stamp = *stamps.get(&service)?;
+        let is_missing = state.siblings(id).iter().all(|record| record.hlc() < stamp);
+        (is_missing && stamp < state.settled_below()).then_some(stamp)
     }
 
     /// Puts a stack's manifest in force, if all of its records have arrived.

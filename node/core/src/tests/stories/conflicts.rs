@@ -5,7 +5,7 @@ use dunlin_gossip::model::{
     Workload,
 };
 use dunlin_gossip::time::Duration;
-use dunlin_gossip::wire::{Kind, Record};
+use dunlin_gossip::wire::{Kind, Record, RecordId};
 
 use crate::contract::{Ack, OrderEdit, Reply, Request};
 use crate::query::{self, ConflictRow};
@@ -160,6 +160,29 @@ fn older_value_beside_a_deletion_stays_in_force_after_tombstone_collection() {
             }
         }
     }
+    let state = cluster.hosts[0].node.as_ref().expect("it runs").gossip().state();
+    assert_eq!(state.siblings(&RecordId::service(&key("db"))).len(), 1, "the tombstone is collected");
+}
+
+#[test]
+fn skipped_value_beside_a_deletion_keeps_its_replicas() {
+    let mut cluster = partitioned();
+    scale(&mut cluster, 0, "web", 2);
+    cluster.run(Duration::from_secs(1));
+    remove(&mut cluster, 1);
+    heal(&mut cluster);
+    cluster.until("web is up", 20, |f| f.is_up("web", 2));
+    let placed = cluster.placed("web");
+
+    let state = cluster.hosts[0].node.as_ref().expect("it runs").gossip().state();
+    let record = state.value(&RecordId::service(&key("web"))).expect("the scaling survives").hash();
+    for n in [0, 1] {
+        cluster.hosts[n].skip.insert(record);
+        cluster.kill_agent(n);
+        cluster.boot(n);
+    }
+    cluster.run(Duration::from_secs(60));
+    assert_eq!(cluster.placed("web"), placed);
 }
 
 #[test]
