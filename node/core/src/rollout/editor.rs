@@ -138,8 +138,6 @@ impl<'a> RolloutEditor<'a> {
         // During a first wave, the staged revision is in force on the wave's nodes only. Use the cluster-wide one.
         let asked = || self.cluster.view.last_written(key).map(|(asked, _)| asked);
         let (current, ran) = match self.cluster.view.active_wave(&key.stack) {
-            // The view still has a service whose removal is not on disk yet. Its revisions will not be kept.
-            _ if self.latest_service(key).is_none() => (None, None),
             Some(_) => (asked(), asked()),
             None => {
                 (self.cluster.view.services().get(key).map(|current| current.revision), self.cluster.view.running(key))
@@ -167,7 +165,15 @@ impl<'a> RolloutEditor<'a> {
                 Rollout { policy, of: to, from, attempt: stamp, paused, promoted: false, undo }
             }
         };
-        Some(self.resize(key, begun, count, stamp))
+        let from = begun.from.filter(|from| !self.is_being_deleted(key, *from));
+        Some(self.resize(key, Rollout { from, ..begun }, count, stamp))
+    }
+
+    /// True if a write that is not on disk yet, such as a removal, deletes a revision. The view still shows it.
+    fn is_being_deleted(self, key: &ServiceKey, revision: RevisionId) -> bool {
+        let Some((latest, _)) = self.latest_service(key) else { return true };
+        let is_kept = self.cluster.gossip.state().upcoming_value(&RecordId::revision(key, revision)).is_some();
+        revision != latest && !is_kept && self.cluster.view.at_revision(key, revision).is_some()
     }
 
     /// Adapts a rollout to a new number of replicas. Scaling from or to zero drops the previous revision, so that no

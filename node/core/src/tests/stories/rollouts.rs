@@ -1320,3 +1320,29 @@ fn drain_continues_when_slot_is_due_for_rollback() {
     order(&mut cluster, second, OrderEdit::Drain { deadline: None });
     cluster.until("the drained host is empty", 60, |f| f.hosts[second].running.is_empty());
 }
+
+#[test]
+fn deploys_that_overtake_a_removal_do_not_return_to_the_removed_revision() {
+    let mut cluster = Cluster::new(1);
+    let policy = update(UpdatePolicy { on_failure: FailureAction::Rollback, ..UpdatePolicy::default() });
+    cluster.deploy_with(0, &[("web", version(1, "1"))], policy);
+    cluster.until("it is up", 5, |f| f.is_up("web", 1));
+
+    cluster.hosts[0].disk_latency = Duration::from_secs(1);
+    let stack = key("web").stack;
+    let ack = Ack::Default;
+    let timeout = Duration::from_secs(5);
+    cluster.request(0, Request::Remove { stack: stack.clone(), ack, timeout });
+    for next in ["2", "3"] {
+        let name = key("web").service;
+        let services = [(name.clone(), version(1, next))].into();
+        let policies = [(name, policy)].into();
+        let options = Default::default();
+        cluster.request(
+            0,
+            Request::Deploy { stack: stack.clone(), services, policies, waves: None, options, ack, timeout },
+        );
+    }
+    cluster.until("the last version runs", 30, |f| running(f, "3") == 1);
+    assert_eq!(row(&cluster, 0).from, None);
+}
