@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dunlin_core::Node;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ReplicaKey, Resources, Service, ServiceKey, ServiceName, Slot, VoterList};
@@ -13,6 +14,7 @@ use crate::scenario::ServiceLine;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
+use crate::world::workload::Behaviour;
 
 /// The services that the cluster wants to run. Any node's view will do, since P1 makes them equal.
 pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
@@ -68,6 +70,18 @@ pub(super) fn with_capacity<'a>(
     let suits = of.and_then(|(replica, service)| suitable(world, replica, service));
     let room = |host: &Host| room(world, host).plus(&preemptible_on(world, host, priority));
     world.checked_hosts().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
+}
+
+/// True if some host suits the version in force. A claim proves that, even if it now keeps further replicas away.
+pub(super) fn has_suitable_host(world: &World, key: &ServiceKey, service: &Service) -> bool {
+    let node = world.checked_hosts().find_map(|host| host.node.get());
+    let is_claimed = node.map(Node::view).is_some_and(|view| {
+        let revision = view.services().get(key).map(|current| current.revision);
+        view.of_service(key).any(|(_, _, alloc)| Some(alloc.revision) == revision)
+    });
+    let first = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
+    let reserve = Behaviour::of(&service.spec.workload).reserve;
+    is_claimed || with_capacity(world, &reserve, i32::MIN, Some((&first, service))).is_some()
 }
 
 /// True if a host is among the [`suitable`] nodes, a set that accounts for orders and tolerations. If there is

@@ -228,8 +228,10 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let was_elsewhere = world.data.homes_elsewhere.get(&no).is_some_and(|at| at + STOP_DELAY > world.now);
     let is_shutting_down = world.data.failover.departing.get(&no) == Some(&(host.boot, true));
     let is_unknown = host.node.get().is_some_and(|node| node.view().allocation(host.id, alloc).is_none());
+    let mut runs = world.truth.runs.get(&replica).into_iter().flatten();
+    let is_of_earlier_boot = runs.any(|run| run.alloc == alloc && run.boot < host.boot);
     let is_exempt = names.is_empty()
-        || (host.has_old_disk && is_unknown)
+        || (host.has_old_disk && is_of_earlier_boot && is_unknown)
         || was_elsewhere
         || is_shutting_down
         || p13_failover::may_stop_for_lease(world, no, process)

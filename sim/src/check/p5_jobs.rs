@@ -62,9 +62,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (key, service) in expected::wanted(world) {
         let (Mode::Job(job) | Mode::GlobalJob(job)) = service.mode else { continue };
         let behaviour = Behaviour::of(&service.spec.workload);
-        let first = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
-        let has_room =
-            || expected::with_capacity(world, &behaviour.reserve, i32::MIN, Some((&first, &service))).is_some();
+        let has_room = || expected::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some();
+        let has_host = || has_room() && expected::has_suitable_host(world, &key, &service);
         // `p3_progress` checks whether the slots of a global job had to finish.
         let is_bounded = service.mode.count().is_some_and(|count| count > 0) && job.backoff_limit < u32::MAX;
         let what = if node_view::has_failed(node, &key) {
@@ -74,7 +73,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 || job.timeout.is_some_and(|most| most < takes);
             (!has_reason).then_some("has failed permanently, though none of its processes failed")
         } else {
-            (behaviour.is_bad() && is_bounded && has_room()).then_some("can only fail, but has not failed permanently")
+            (behaviour.is_bad() && is_bounded && has_host()).then_some("can only fail, but has not failed permanently")
         };
         if let Some(what) = what {
             return Err(Broken {

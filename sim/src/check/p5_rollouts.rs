@@ -92,7 +92,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 && !p3_dependencies::waits(world, &service, &specification)
                 && (!behaviour.is_exclusive || expected::has_voters(world))
                 && expected::with_capacity(world, &behaviour.reserve, i32::MIN, None).is_some()
-                && has_suitable_host(world, &service, &specification)
+                && expected::has_suitable_host(world, &service, &specification)
         };
         let asks_for_it = line.rollout.update.on_failure == FailureAction::Rollback;
         if asks_for_it && behaviour.is_bad() && has_way_back() && was_tried() {
@@ -116,17 +116,6 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         }
     }
     Ok(())
-}
-
-/// True if some host suits the version in force. A claim proves that, even if it now keeps further replicas away.
-fn has_suitable_host(world: &World, key: &ServiceKey, service: &Service) -> bool {
-    let is_claimed = judged_node(world).map(Node::view).is_some_and(|view| {
-        let revision = view.services().get(key).map(|current| current.revision);
-        view.of_service(key).any(|(_, _, alloc)| Some(alloc.revision) == revision)
-    });
-    let first = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
-    let reserve = Behaviour::of(&service.spec.workload).reserve;
-    is_claimed || expected::with_capacity(world, &reserve, i32::MIN, Some((&first, service))).is_some()
 }
 
 /// True if the canaries wait for a manual promotion, and nothing else has ended that wait.

@@ -10,16 +10,16 @@
 //! One transient is permitted: containers on *different* hosts have the same address while both hosts claim its subnet.
 //! The first two rules hold even then. Once the cluster has settled, all addresses differ, and each container reaches
 //! every ready replica in its networks. A replica whose engine is down counts only if its service has no other.
+//! Every host then has rules, except as [`may_lack_pools`] says.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dunlin_core::Node;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_network::subnet_of;
 
+use super::Broken;
 use super::subjects::Subjects;
-use super::{Broken, node_view};
 use crate::scenario::ServiceNetwork;
 use crate::world::World;
 use crate::world::host::Host;
@@ -141,6 +141,12 @@ pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
     fault.map_or(Ok(()), |(about, detail)| Err(Broken { invariant: INVARIANT, about, detail }))
 }
 
+/// True if a host runs nothing, and neither it nor any other checked host has a full copy to take the pools from.
+fn may_lack_pools(world: &World, host: &Host) -> bool {
+    let mut nodes = world.checked_hosts().filter_map(|host| host.node.get());
+    !host.processes.all.values().any(Process::runs) && nodes.all(|node| node.gossip().needs_copy())
+}
+
 /// Describes an address or a connection that a container of this host lacks.
 fn gap(
     world: &World,
@@ -150,9 +156,7 @@ fn gap(
 ) -> Option<String> {
     let no = host.no;
     let Some(rules) = rules(host) else {
-        // A node without a full copy chooses pools only if it knows services.
-        let may_wait = |node: &Node| node.gossip().needs_copy() && node_view::any_service(node).is_none();
-        return (!host.node.get().is_some_and(may_wait)).then(|| format!("host {no} has no rules"));
+        return (!may_lack_pools(world, host)).then(|| format!("host {no} has no rules"));
     };
     let is_exhausted = rules.routes.len() + rules.plan.subnets.len() >= rules.plan.pools.subnet_count() as usize;
     let outside = host.processes.all.values().find(|process| process.runs() && process.address.is_none());

@@ -30,8 +30,8 @@ stories! {
             .settle("120s", [])
     }
 
-    /// The only host runs a service that must not share it with the job, so the job cannot even fail.
-    job_without_a_suitable_host_stays_pending {
+    /// A service with an anti-affinity to the job has taken the only host, so the job never starts.
+    job_without_a_suitable_host_need_not_fail {
         Story::cluster(1)
             .start(Start::Joined)
             .service(r#"{name: migrate, replicas: 1, finish-after: 5s, bad-version: 2,
