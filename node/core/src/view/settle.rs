@@ -28,8 +28,8 @@ pub(super) enum StackState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Deletion {
     hlc: Hlc,
-    /// True if the register still has a value, which was written concurrently.
-    has_survivor: bool,
+    /// The stamp of the register's value, if one was written concurrently and has survived.
+    survivor: Option<Hlc>,
 }
 
 impl View {
@@ -44,26 +44,28 @@ impl View {
         let key = ServiceKey { stack: stack.clone(), service: service.clone() };
         let has_service = |stamp: &Hlc| {
             let decoded = self.registers.get(&key).map(|register| register.hlc);
-            decoded >= Some(*stamp) || self.is_deleted_since(&RecordId::service(&key), *stamp, decoded.is_some())
+            decoded >= Some(*stamp) || self.is_deleted_since(&RecordId::service(&key), *stamp, decoded)
         };
         let has_rollout = |stamp: &Hlc| {
             let decoded = self.rollout(&key).map(|(hlc, _)| *hlc);
-            decoded >= Some(*stamp) || self.is_deleted_since(&RecordId::rollout(&key), *stamp, decoded.is_some())
+            decoded >= Some(*stamp) || self.is_deleted_since(&RecordId::rollout(&key), *stamp, decoded)
         };
         manifest.services.get(service).is_none_or(has_service) && manifest.rollouts.get(service).is_none_or(has_rollout)
     }
 
-    /// True if a register was deleted at or after a stamp. If a value has survived the deletion, the view must have
-    /// decoded it: a skipped or unreadable service would otherwise look removed, and its replicas would stop.
-    fn is_deleted_since(&self, id: &RecordId, stamp: Hlc, is_decoded: bool) -> bool {
-        self.deleted.get(id).is_some_and(|deletion| deletion.hlc >= stamp && (is_decoded || !deletion.has_survivor))
+    /// True if a register was deleted at or after a stamp. `decoded` is the stamp of the register's value in the view.
+    /// The view must have a value that has survived the deletion: a skipped or unreadable service would otherwise look
+    /// removed, and its replicas would stop.
+    fn is_deleted_since(&self, id: &RecordId, stamp: Hlc, decoded: Option<Hlc>) -> bool {
+        self.deleted.get(id).is_some_and(|deletion| deletion.hlc >= stamp && decoded >= deletion.survivor)
     }
 
     /// Records the last deletion in the register of a service or rollout.
     pub(super) fn note_deleted(&mut self, state: &State, id: &RecordId) {
         let tombstones = state.siblings(id).iter().filter(|record| record.payload().is_none());
+        let survivor = state.value(id).map(Record::hlc);
         match tombstones.map(Record::hlc).chain(self.find_collected(state, id)).max() {
-            Some(hlc) => self.deleted.insert(id.clone(), Deletion { hlc, has_survivor: state.value(id).is_some() }),
+            Some(hlc) => self.deleted.insert(id.clone(), Deletion { hlc, survivor }),
             None => self.deleted.remove(id),
         };
     }
