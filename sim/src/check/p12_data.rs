@@ -229,9 +229,9 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let is_shutting_down = world.data.failover.departing.get(&no) == Some(&(host.boot, true));
     let is_unknown = host.node.get().is_some_and(|node| node.view().allocation(host.id, alloc).is_none());
     let mut runs = world.truth.runs.get(&replica).into_iter().flatten();
-    let is_of_earlier_boot = runs.any(|run| run.alloc == alloc && run.boot < host.boot);
+    let predates_old_disk = runs.any(|run| run.alloc == alloc && Some(run.boot) <= host.boot_before_old_disk);
     let is_exempt = names.is_empty()
-        || (host.has_old_disk && is_of_earlier_boot && is_unknown)
+        || (predates_old_disk && is_unknown)
         || was_elsewhere
         || is_shutting_down
         || p13_failover::may_stop_for_lease(world, no, process)

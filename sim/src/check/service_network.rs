@@ -18,8 +18,8 @@ use std::net::Ipv4Addr;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_network::subnet_of;
 
-use super::Broken;
 use super::subjects::Subjects;
+use super::{Broken, node_view};
 use crate::scenario::ServiceNetwork;
 use crate::world::World;
 use crate::world::host::Host;
@@ -60,7 +60,8 @@ fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4A
 pub(super) fn may_reuse_address(world: &World, sender: &Host, process: &Process) -> bool {
     let mut runs = world.truth.runs.get(&process.replica).into_iter().flatten();
     let has_caught_up = world.checks.is_settled && world.faults.is_judged(sender.no);
-    !has_caught_up && runs.any(|run| run.host != sender.no && world.hosts[run.host as usize].has_old_disk)
+    !has_caught_up
+        && runs.any(|run| run.host != sender.no && world.hosts[run.host as usize].boot_before_old_disk.is_some())
 }
 
 /// All addresses in a small world. In a large one, a few from an offset that depends on `turn`.
@@ -141,10 +142,11 @@ pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
     fault.map_or(Ok(()), |(about, detail)| Err(Broken { invariant: INVARIANT, about, detail }))
 }
 
-/// True if a host runs nothing, and neither it nor any other checked host has a full copy to take the pools from.
+/// True if a host knows no service, and no checked host has a full copy to take the pools from.
 fn may_lack_pools(world: &World, host: &Host) -> bool {
     let mut nodes = world.checked_hosts().filter_map(|host| host.node.get());
-    !host.processes.all.values().any(Process::runs) && nodes.all(|node| node.gossip().needs_copy())
+    let knows_no_service = host.node.get().and_then(node_view::any_service).is_none();
+    knows_no_service && nodes.all(|node| node.gossip().needs_copy())
 }
 
 /// Describes an address or a connection that a container of this host lacks.

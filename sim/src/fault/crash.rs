@@ -116,7 +116,7 @@ impl World {
                 let differs = host.disk.image.differs(&mut image);
                 host.disk.image = image;
                 if differs {
-                    host.has_old_disk = true;
+                    host.boot_before_old_disk = Some(host.boot);
                     self.faults.count_effect("old-disk");
                     self.disk_replaced(no);
                 }

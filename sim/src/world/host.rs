@@ -142,8 +142,8 @@ pub(crate) struct Host {
     pub(crate) past: Counts,
     /// An operator has requested the removal of its node.
     pub(crate) is_removed: bool,
-    /// Its disk has returned to a snapshot.
-    pub(crate) has_old_disk: bool,
+    /// The last boot before its disk returned to a snapshot, if that has happened.
+    pub(crate) boot_before_old_disk: Option<u32>,
     /// The allocations that the host ran when its removal was requested. Cleared once the removal is confirmed.
     pub(crate) unconfirmed: Option<BTreeSet<AllocId>>,
     /// Records on which its agents have panicked.
@@ -217,7 +217,7 @@ impl Host {
             messages_sent: 0,
             past: Counts::default(),
             is_removed: false,
-            has_old_disk: false,
+            boot_before_old_disk: None,
             unconfirmed: None,
             skip: BTreeSet::new(),
             at_hand: CurrentRecord::default(),
