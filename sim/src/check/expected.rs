@@ -72,12 +72,14 @@ pub(super) fn with_capacity<'a>(
     world.checked_hosts().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
 }
 
-/// True if some host suits the version in force. A claim proves that, even if it now keeps further replicas away.
+/// True if some host suits the version in force. A claim of a live host proves that, even if it now keeps further
+/// replicas away.
 pub(super) fn has_suitable_host(world: &World, key: &ServiceKey, service: &Service) -> bool {
     let node = world.checked_hosts().find_map(|host| host.node.get());
+    let is_live = |id| world.checked_hosts().any(|host| host.id == id && host.is_up());
     let is_claimed = node.map(Node::view).is_some_and(|view| {
         let revision = view.services().get(key).map(|current| current.revision);
-        view.of_service(key).any(|(_, _, alloc)| Some(alloc.revision) == revision)
+        view.of_service(key).any(|(owner, _, alloc)| Some(alloc.revision) == revision && is_live(owner))
     });
     let first = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
     let reserve = Behaviour::of(&service.spec.workload).reserve;

@@ -30,6 +30,22 @@ stories! {
             .settle("120s", [])
     }
 
+    /// The job's host is lost before the job has failed, and the other host runs a service that it must avoid.
+    job_that_lost_its_only_suitable_host_need_not_fail {
+        Story::cluster(2)
+            .seed(2)
+            .start(Start::Joined)
+            .service(r#"{name: web, replicas: 1, finish-after: 5s, stop: 1s, bad-version: 2,
+                spec: {"mode": {"Job": {"completions": 1, "parallelism": 1, "backoff_limit": 2, "timeout": null}},
+                    "restart": {"condition": "OnFailure"}}}"#)
+            .service(r#"{name: db, replicas: 1, spec: {"placing": {"affinities":
+                [{"anti": true, "label": null, "service": "web", "stack": null, "weight": null}]}}}"#)
+            .at("1s").deploy([0])
+            .at("6400ms").deploy([0])
+            .at("8400ms")
+            .settle("187360ms", [0])
+    }
+
     /// A service with an anti-affinity to the job has taken the only host, so the job never starts.
     job_without_a_suitable_host_need_not_fail {
         Story::cluster(1)
