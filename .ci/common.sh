@@ -25,8 +25,14 @@ find_data() {
   export DUNLIN_DATA
 }
 
-# Builds the programs in target/debug from the same packages as the tests.
-build_programs() { cargo build --profile test --workspace --locked --bins; }
+# Runs `cargo build`, and prints the path that Cargo reports for one of its programs.
+build_program() { # name option...
+  cargo build --message-format json-render-diagnostics "${@:2}" |
+    sed -n '/"profile":{[^}]*"test":false/s/.*"executable":"\([^"]*\)".*/\1/p' | grep "/$1\$"
+}
+
+# Builds a program from the same packages as the tests, and prints its path.
+build_debug_program() { build_program "$1" --profile test --workspace --locked --bins; }
 
 # Each Rust brings new lints, so a warning is an error only with the version in Cargo.toml.
 deny_warnings=()

@@ -1,6 +1,5 @@
 # The steps of `.ci/nightly`, in their order.
 # shellcheck shell=bash
-release=$PWD/target/release
 
 # Filters for the tests on real hosts that have a step of their own. `other-tests` runs all other ignored tests.
 data_tests=(storage::)
@@ -11,11 +10,12 @@ kernel_models=(--include-ignored exact:: --skip exact::unfrozen::)
 # These scenarios need six nodes, and their cost grows with the square of the size.
 with_many_groups='failover-zone|failover-late-news'
 
-build_release() { cargo build --release --locked -p dunlin; }
+# Prints the path of the release build.
+build_release() { build_program dunlin --release --locked -p dunlin; }
 
 choose_binary() {
-  [ -n "${DUNLIN_BINARY:-}" ] || build_release
-  DUNLIN_BINARY=$(realpath -e "${DUNLIN_BINARY:-$release/dunlin}")
+  [ -n "${DUNLIN_BINARY:-}" ] || DUNLIN_BINARY=$(build_release)
+  DUNLIN_BINARY=$(realpath -e "$DUNLIN_BINARY")
   export DUNLIN_BINARY
 }
 
@@ -42,7 +42,7 @@ install_docker_compose() {
 }
 
 # The tests and tools that drive real hosts mostly wait, so they come from the debug build.
-run_tool() { build_programs && "target/debug/$1" "${@:2}"; }
+run_tool() { tool=$(build_debug_program "$1") && "$tool" "${@:2}"; }
 test_on_hosts() {
   RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) + 1))} cargo test --workspace --locked --test end_to_end -- "$@"
 }
@@ -83,8 +83,8 @@ sweep() { # nodes seeds-in-a-batch scenario...
 
 # The release build has no test faults
 step_release() {
-  build_release
-  if grep -aq DUNLIN_TEST_ "$release/dunlin"; then
+  release=$(build_release)
+  if grep -aq DUNLIN_TEST_ "$release"; then
     echo "the release binary contains test faults"
     return 1
   fi
@@ -92,10 +92,10 @@ step_release() {
 
 # The release build and a debug build simulate the same traces
 step_determinism() {
-  build_release
-  build_programs
-  expected=$(hash_traces target/debug/dunlin 1)
-  diff - <(hash_traces "$release/dunlin" 1) <<<"$expected"
+  release=$(build_release)
+  debug=$(build_debug_program dunlin)
+  expected=$(hash_traces "$debug" 1)
+  diff - <(hash_traces "$release" 1) <<<"$expected"
 }
 
 # The gate passes without a kept build or images
@@ -340,9 +340,9 @@ step_sweep-data() {
 
 # Simulates the first two seeds of each scenario on 20 nodes, with all assertions
 step_sweep-fixed() {
-  build_programs
-  for scenario in $(list_scenarios target/debug/dunlin); do
-    target/debug/dunlin sim run "$scenario" --nodes 20 --seeds 1..2 --jobs 2 --traces target/traces
+  debug=$(build_debug_program dunlin)
+  for scenario in $(list_scenarios "$debug"); do
+    "$debug" sim run "$scenario" --nodes 20 --seeds 1..2 --jobs 2 --traces target/traces
   done
 }
 

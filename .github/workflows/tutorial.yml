@@ -63,12 +63,13 @@ jobs:
           cargo build --locked --profile test --workspace --bin dunlin --test end_to_end \
             --message-format json-render-diagnostics >"$RUNNER_TEMP/build.json"
           tests=$(jq -r 'select(.target.name == "end_to_end") | .executable' "$RUNNER_TEMP/build.json")
-          echo "TESTS=$tests" >>"$GITHUB_ENV"
+          binary=$(jq -r 'select(.target.name == "dunlin") | .executable' "$RUNNER_TEMP/build.json")
+          printf '%s\n' "TESTS=$tests" "BINARY=$binary" >>"$GITHUB_ENV"
 
       - name: Follow the tutorial
         shell: bash
         run: |
-          sudo env DUNLIN_BINARY="$PWD/target/debug/dunlin" DUNLIN_NEW_ENGINE="$RUNNER_TEMP/engine" \
+          sudo env DUNLIN_BINARY="$BINARY" DUNLIN_NEW_ENGINE="$RUNNER_TEMP/engine" \
             DUNLIN_OFFICIAL_IMAGES="$RUNNER_TEMP/images" "$TESTS" --nocapture tutorial::blog_ | tee "$RUNNER_TEMP/log"
           # A test that is skipped passes too.
           grep 'the blog is back after' "$RUNNER_TEMP/log"

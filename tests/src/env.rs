@@ -60,12 +60,10 @@ pub fn dunlin() -> &'static Path {
             return PathBuf::from(named);
         }
         let mut command = Command::new(env!("CARGO"));
-        command.args(["build", "--quiet", "--workspace", "--bin", "dunlin", "--manifest-path"]);
-        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
-        let test = std::env::current_exe().expect("this program's own path");
-        let is_profile = |dir: &&Path| dir.ends_with("debug") || dir.ends_with("release");
-        let profile = test.ancestors().find(is_profile).expect("target/PROFILE").to_path_buf();
-        command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
+        command.args(["build", "--quiet", "--workspace", "--bin", "dunlin"]);
+        command.args(["--message-format", "json-render-diagnostics"]);
+        command.args(["--profile", if cfg!(debug_assertions) { "test" } else { "release" }]);
+        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         // The package variables that cargo sets for a test would rerun build scripts and rebuild their dependents.
         for (name, _) in std::env::vars_os() {
             let is_from_cargo =
@@ -74,8 +72,12 @@ pub fn dunlin() -> &'static Path {
                 command.env_remove(name);
             }
         }
-        command.env("CARGO_TARGET_DIR", profile.parent().expect("target"));
-        assert!(command.status().is_ok_and(|s| s.success()), "cargo build of the dunlin binary failed");
-        profile.join("dunlin")
+
+        let output = command.stderr(Stdio::inherit()).output().expect("cargo runs");
+        assert!(output.status.success(), "cargo build of the dunlin binary failed");
+        serde_json::Deserializer::from_slice(&output.stdout)
+            .into_iter::<serde_json::Value>()
+            .find_map(|message| message.ok()?["executable"].as_str().map(PathBuf::from))
+            .expect("cargo names the binary")
     })
 }

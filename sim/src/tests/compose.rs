@@ -111,7 +111,8 @@ fn invalid_compose_file_is_rejected_with_both_locations() {
 
 /// Returns the initial host of each replica.
 fn places(text: &str) -> Result<BTreeMap<String, u64>, Box<dyn std::error::Error>> {
-    let file = super::scratch_folder().join("places.yaml");
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("places.yaml");
     std::fs::write(&file, text)?;
     let options = RunOptions { scenario: file.display().to_string(), nodes: None, seeds: 1..=1, jobs: 1, json: false };
     let (_, report) = run_reported(&options, &Default::default())?;

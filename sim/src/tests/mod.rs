@@ -10,15 +10,6 @@ mod report;
 mod scenarios;
 mod stories;
 
-use std::path::PathBuf;
-
-/// A folder for the scenario files that tests write. It lies in the build folder, beside this program.
-fn scratch_folder() -> PathBuf {
-    let folder = std::env::current_exe().expect("this program's own path").with_file_name("sim-test-files");
-    std::fs::create_dir_all(&folder).expect("a writable build folder");
-    folder
-}
-
 /// Runs `body`, which is the test called `test`, in a process of its own. A planted bug affects the whole process, and
 /// would break the tests that run beside it.
 #[cfg(debug_assertions)]

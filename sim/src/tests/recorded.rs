@@ -133,7 +133,8 @@ fn recorded_tasks_come_and_go() -> Result<(), String> {
 
 #[test]
 fn listed_tasks_run_on_nodes_with_their_devices() -> Result<(), String> {
-    let folder = &super::scratch_folder();
+    let scratch = tempfile::tempdir().expect("a folder");
+    let folder = scratch.path();
     let files = [
         (
             "nodes.csv",

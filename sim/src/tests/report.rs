@@ -28,12 +28,6 @@ fn reported(options: &RunOptions) -> Report {
     run_reported(options, &ProgressCounters::default()).expect("it runs").1
 }
 
-fn broken_file() -> String {
-    let path = super::scratch_folder().join("broken <i>.yaml");
-    std::fs::write(&path, BROKEN).expect("a file");
-    path.display().to_string()
-}
-
 /// Parses markup strictly and returns the tag names. It requires balanced quotes, known entities and nested tags.
 fn tags(page: &str) -> Result<Vec<String>, String> {
     let mut open: Vec<String> = Vec::new();
@@ -102,7 +96,9 @@ fn page_is_well_formed_and_loads_no_resources() -> Result<(), String> {
 
 #[test]
 fn broken_promise_is_shown_with_its_reproduction_command() -> Result<(), String> {
-    let file = broken_file();
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("broken <i>.yaml").display().to_string();
+    std::fs::write(&file, BROKEN).expect("a file");
     let page = reported(&options(&file, 1..=2)).html;
     let tags = tags(&page)?;
     assert!(!tags.iter().any(|tag| ["script", "img", "i"].contains(&tag.as_str())), "text became markup");
@@ -122,7 +118,8 @@ const TOO_SHORT: &str = "name: short\nabout: too little time\nhosts: 5\nstart: r
 
 #[test]
 fn broken_promise_shows_the_messages_that_led_to_it() -> Result<(), Box<dyn std::error::Error>> {
-    let path = super::scratch_folder().join("short.yaml");
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("short.yaml");
     std::fs::write(&path, TOO_SHORT)?;
     let report = reported(&options(&path.display().to_string(), 1..=1));
     let tags = tags(&report.html)?;
@@ -144,7 +141,8 @@ fn broken_promise_shows_the_messages_that_led_to_it() -> Result<(), Box<dyn std:
 fn report_uses_host_names() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = "nodes: [{name: a1}, {name: a2}, {name: a3}, {name: a4}, {name: a5}]";
     let scenario = TOO_SHORT.replace("hosts: 5", nodes).replace("crash-hosts: 1", "crash-hosts: [0]");
-    let path = super::scratch_folder().join("named.yaml");
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("named.yaml");
     std::fs::write(&path, scenario)?;
     let report = reported(&options(&path.display().to_string(), 1..=1));
     let document: Value = serde_json::from_str(&report.json)?;
@@ -184,7 +182,8 @@ fn report_lists_each_step_of_a_failover() -> Result<(), Box<dyn std::error::Erro
 
 /// Runs an inline scenario and returns its page and its JSON report.
 fn run_inline(name: &str, scenario: &str) -> Result<(String, Value), Box<dyn std::error::Error>> {
-    let path = super::scratch_folder().join(format!("{name}.yaml"));
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join(format!("{name}.yaml"));
     std::fs::write(&path, format!("name: {name}\nabout: a slow failover\nstart: running\n{scenario}"))?;
     let report = reported(&options(&path.display().to_string(), 1..=1));
     tags(&report.html)?;
