@@ -36,10 +36,20 @@ const THIRD_RELEASE: &str = "cd941127";
 const BEFORE_FOURTH_RELEASE: &str = "0.4.0";
 /// Release 0.4.0. Its fixture of [`standby`] has lineages, a tail and the point of an update.
 const FOURTH_RELEASE: &str = "0fa1a865";
-/// A build of 0.5.0. It also has the fixture of [`standby`].
-const FIFTH_RELEASE: &str = "14a281bd";
-const FIXTURES: [&str; 7] =
-    [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE, THIRD_RELEASE, BEFORE_FOURTH_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE];
+/// A build shortly before 0.5.0. It also has the fixture of [`standby`].
+const BEFORE_FIFTH_RELEASE: &str = "14a281bd";
+/// Release 0.5.0. It also has the fixture of [`standby`].
+const FIFTH_RELEASE: &str = "77098989";
+const FIXTURES: [&str; 8] = [
+    RELEASED,
+    LAST_WITH_TAILS,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    BEFORE_FOURTH_RELEASE,
+    FOURTH_RELEASE,
+    BEFORE_FIFTH_RELEASE,
+    FIFTH_RELEASE,
+];
 
 fn unpack(name: &str) -> TempDir {
     let folder = TempDir::new().unwrap();
