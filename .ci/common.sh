@@ -1,6 +1,6 @@
 # The functions that the scripts in `.ci` share. They source this file in the root of the repository.
 # shellcheck shell=bash
-command -v cargo >/dev/null || { echo "no cargo: install Rust 1.95 or later with rustup"; exit 1; }
+command -v cargo >/dev/null || { echo "no cargo: install Rust 1.100 or later with rustup"; exit 1; }
 
 install_from_debian() { DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"; }
 

@@ -133,11 +133,11 @@ fn node_stays_member_when_its_admitter_is_lost() {
     for n in [1, 2] {
         cluster.start_agent(n);
     }
-    for n in 1..4 {
+    for node in &cluster.nodes[1..4] {
         until("the three remaining nodes to form one cluster", TIMEOUT, || {
-            let rows = cluster.nodes[n].json(&["nodes"])?;
+            let rows = node.json(&["nodes"])?;
             let alive = rows.as_array().into_iter().flatten().filter(|row| row["state"] == "alive").count();
-            if alive == 3 { Ok(()) } else { Err(format!("{} sees {rows}", cluster.nodes[n].name)) }
+            if alive == 3 { Ok(()) } else { Err(format!("{} sees {rows}", node.name)) }
         });
     }
 }

@@ -135,8 +135,8 @@ fn second_upgrade_is_refused_and_a_killed_trial_leaves_the_old_binary() {
     let hangs = binaries.broken("hangs", "pause()");
     let mut first = spawn_upgrade(&cluster, &hangs, &["--node", "n3"]);
     wait_for_trial(&cluster, 2);
-    for n in 0..2 {
-        let second = cluster.nodes[n].dunlin(&["upgrade"]).arg(&hangs).output().expect("dunlin");
+    for node in &cluster.nodes[..2] {
+        let second = node.dunlin(&["upgrade"]).arg(&hangs).output().expect("dunlin");
         assert!(text(&second.stderr).contains("another upgrade is running"), "{second:?}");
     }
 

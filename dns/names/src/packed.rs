@@ -45,8 +45,8 @@ impl Packed {
                 IpAddr::V6(v6) => put(&mut bytes, 28, ttl, &v6.octets()),
             }
         }
-        for (slot, place) in bytes.chunks_exact_mut(OFFSETS / 2).zip([a, aaaa]) {
-            slot.copy_from_slice(&u32::try_from(place).unwrap_or(u32::MAX).to_ne_bytes());
+        for (slot, place) in bytes.as_chunks_mut().0.iter_mut().zip([a, aaaa]) {
+            *slot = u32::try_from(place).unwrap_or(u32::MAX).to_ne_bytes();
         }
         Self(bytes.into())
     }

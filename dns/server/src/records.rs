@@ -55,17 +55,13 @@ pub(crate) fn record(record: &Record) -> Option<Rr> {
             RData::SOA(SOA::new(name(primary)?, person, *serial, refresh, retry, expire, SOA_MINIMUM))
         }
         Data::Ns(host) => RData::NS(NS(name(host)?)),
-        Data::Txt(texts) => RData::TXT(TXT::new(texts.iter().map(|text| truncate_txt(text)).collect())),
+        Data::Txt(texts) => RData::TXT(TXT::try_new(texts.iter().map(|text| truncate_txt(text))).ok()?),
         Data::Ptr(host) => RData::PTR(PTR(name(host)?)),
     };
     Some(Rr::from_rdata(name(&record.name)?, record.ttl, data))
 }
 
 /// Truncates `text` to the 255 bytes that one TXT string can hold.
-fn truncate_txt(text: &str) -> String {
-    let mut end = text.len().min(255);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.get(..end).unwrap_or_default().to_owned()
+fn truncate_txt(text: &str) -> &[u8] {
+    &text.as_bytes()[..text.floor_char_boundary(255)]
 }

@@ -11,6 +11,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use crate::authority::Credentials;
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc would add a large C library")]
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::fmt;
 
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
-use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
+use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
 use dunlin_gossip::limits::{MAX_DATAGRAM, MAX_PACKET, SEAL_OVERHEAD};
 use hkdf::Hkdf;
@@ -262,7 +262,7 @@ fn derive(shared: &[u8; 32], cluster: ClusterId, sender: NodeId, generation: Gen
     if kdf.expand_multi_info(&info, key.as_mut_slice()).is_err() {
         unreachable!("HKDF-SHA256 gives up to 8160 bytes");
     }
-    ChaCha20Poly1305::new(Key::from_slice(key.as_slice()))
+    ChaCha20Poly1305::new((&*key).into())
 }
 
 fn header(sender: NodeId, generation: Generation, counter: u64) -> [u8; HEADER] {

@@ -5,8 +5,8 @@
 
 use std::fmt;
 
+use chacha20poly1305::ChaCha20Poly1305;
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
-use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
 use hkdf::Hkdf;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
@@ -49,7 +49,7 @@ impl VaultKey {
     }
 
     fn cipher(&self) -> ChaCha20Poly1305 {
-        ChaCha20Poly1305::new(Key::from_slice(self.cipher_key.as_slice()))
+        ChaCha20Poly1305::new((&*self.cipher_key).into())
     }
 
     /// Encrypts a secret. It opens only with the same `context`. None if it is longer than the cipher allows.
@@ -57,16 +57,16 @@ impl VaultKey {
     pub fn seal(&self, context: &[u8], secret: &[u8]) -> Option<Vec<u8>> {
         let input = Zeroizing::new([Sha256::digest(context).as_slice(), secret].concat());
         let derived = derive(self.nonce_key.as_slice(), &input);
-        let nonce = derived.get(..NONCE)?;
-        let encrypted = self.cipher().encrypt(Nonce::from_slice(nonce), Payload { msg: secret, aad: context }).ok()?;
-        Some([nonce, &encrypted].concat())
+        let nonce = derived.first_chunk::<NONCE>()?;
+        let encrypted = self.cipher().encrypt(nonce.into(), Payload { msg: secret, aad: context }).ok()?;
+        Some([nonce.as_slice(), &encrypted].concat())
     }
 
     /// Decrypts a secret. Returns `None` if the key or the context differs, or the bytes are damaged.
     #[must_use]
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, msg) = sealed.split_at_checked(NONCE)?;
-        self.cipher().decrypt(Nonce::from_slice(nonce), Payload { msg, aad: context }).ok()
+        let (nonce, msg) = sealed.split_first_chunk::<NONCE>()?;
+        self.cipher().decrypt(nonce.into(), Payload { msg, aad: context }).ok()
     }
 }
 

@@ -407,7 +407,8 @@ fn without_host(scenario: &mut Scenario, gone: HostNo) -> Option<()> {
         let is_pairs = matches!(step.action, Action::Cut { how: Cut::Pairs | Cut::HalfPairs, .. });
         let Some(Target::Hosts(hosts)) = step.action.target() else { continue };
         if is_pairs {
-            let rest = hosts.chunks_exact(2).filter(|pair| !pair.contains(&gone)).flatten().copied().collect();
+            let rest =
+                hosts.as_chunks::<2>().0.iter().filter(|pair| !pair.contains(&gone)).flatten().copied().collect();
             *hosts = rest;
         } else {
             hosts.retain(|host| *host != gone);

@@ -108,7 +108,7 @@ impl ProgressCounters {
     /// Takes back the progress of a seed that starts again. Its last report may be up to one step before `now`.
     pub(crate) fn restart_seed(&self, now: Nanos) {
         let _ =
-            self.past_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |past| Some(past.saturating_sub(now / MS)));
+            self.past_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, |past| Some(past.saturating_sub(now / MS)));
         if let Some(notify) = self.notify {
             notify(Notice::Restart { at_ms: now / MS });
         }

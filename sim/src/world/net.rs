@@ -323,7 +323,7 @@ impl Net {
     }
 
     fn sever(&mut self, pairs: &[HostNo], both_ways: bool) {
-        for pair in pairs.chunks_exact(2) {
+        for pair in pairs.as_chunks::<2>().0 {
             self.severed.insert((pair[0], pair[1]));
             if both_ways {
                 self.severed.insert((pair[1], pair[0]));

@@ -8,6 +8,9 @@ pub mod wait;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
+// This package names it only for its features.
+use regex_syntax as _;
+
 /// True under `.ci/test` without `--full`.
 fn is_quick_run() -> bool {
     std::env::var_os("DUNLIN_QUICK_TESTS").is_some()

@@ -169,7 +169,9 @@ impl State {
             return;
         }
         let mut gone: Vec<RecordId> = self.written_by(node).iter().map(|record| record.id().clone()).collect();
-        gone.extend(Some(RecordId::roster(node)).filter(|_| is_removed));
+        if is_removed {
+            gone.push(RecordId::roster(node));
+        }
         for id in gone {
             if !self.siblings(&id).is_empty() {
                 self.replace(&id, id.hash(), &[], persist);

@@ -25,7 +25,7 @@ const MAX_PROBED: usize = 4;
 /// Keeps probing for other nodes that serve DNS on port 53, and checks whether the host's resolver knows this cluster.
 pub(crate) async fn probe(handle: LoopHandle, resolvers: Arc<Resolvers>, cluster: String) {
     let at_host = async {
-        for round in 1.. {
+        for round in 1..=usize::MAX {
             probe_host(&resolvers, &host_conf(), &cluster).await;
             sleep(pause(round)).await;
         }

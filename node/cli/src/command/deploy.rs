@@ -39,7 +39,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let within = write::timeout(&args.durability);
     let written = client.send(DeployStack, &body, within)?;
     if !args.json {
-        write::report(&written, &format!("stack {stack} accepted"), false)?;
+        write::print_result(&written, &format!("stack {stack} accepted"), false)?;
     }
     let waited = stack_wait.map_or(Ok(()), |stack_wait| stack_wait.wait(client, &written, &mut deadline));
     if args.wait {

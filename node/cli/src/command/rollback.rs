@@ -117,7 +117,7 @@ fn order(client: &Client, stack: &str, args: &Rollback) -> Result<WrittenBody, F
     let timeout_ms = write::timeout_ms(durability);
     let body = RollbackBody { stack: stack.to_owned(), update: preview.update.id, with_data, ack, timeout_ms };
     let written = client.send(StartRollback, &body, READ_TIMEOUT)?;
-    write::report(&written, &format!("{stack}: rolling back"), args.json)?;
+    write::print_result(&written, &format!("{stack}: rolling back"), args.json)?;
     Ok(written)
 }
 

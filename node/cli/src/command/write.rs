@@ -41,13 +41,19 @@ pub(super) fn timeout_ms(durability: &Durability) -> u64 {
 
 /// Prints the result of a write. Returns exit code 3 if fewer nodes have stored it than requested.
 pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandResult {
+    print_result(written, what, json)?;
+    Ok(code(written))
+}
+
+/// Prints the result of a write, for a command that goes on and returns [`code`] at its end.
+pub(super) fn print_result(written: &WrittenBody, what: &str, json: bool) -> Result<(), Failure> {
     if json {
         render::json(written)?;
     } else {
         print_remarks(written);
         render::print_line(&format!("{what}; {}", describe_durability(written)))?;
     }
-    Ok(code(written))
+    Ok(())
 }
 
 /// Prints the warnings, notes and changes of a write on standard error.

@@ -685,7 +685,7 @@ mod tests {
         let _prepare = proposer.prepare(ballot(2), now);
         promises.iter().find_map(|n| {
             let accepted = Accepted { ballot: ballot(1), list: base.toggled(node(begun)) };
-            let accepted = Some(accepted).filter(|_| *n == 1 && begun != wanted);
+            let accepted = (*n == 1 && begun != wanted).then_some(accepted);
             let next = || Some(base.toggled(node(wanted)));
             match proposer.on_promise(
                 base,

@@ -101,7 +101,7 @@ mod tests {
             let node = NodeId(u128::from(node).to_be_bytes());
             let id = AllocId(id);
             let new = Allocation { replica: run(due), epoch: Epoch(step), ..claim.clone() };
-            let new = Some(Arc::new(new)).filter(|_| due > 0);
+            let new = (due > 0).then(|| Arc::new(new));
             let before = match &new {
                 Some(new) => oracle.insert((node, id), Arc::clone(new)),
                 None => oracle.remove(&(node, id)),

@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use aes::cipher::{BlockEncrypt as _, KeyInit as _, KeyIvInit as _, StreamCipher as _};
+use aes::cipher::{BlockCipherEncrypt as _, KeyInit as _, KeyIvInit as _, StreamCipher as _};
 use aes::{Aes128, Aes256};
 use poly1305::Poly1305;
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -125,7 +125,7 @@ impl KeyFile {
         let mut bytes = [0; 64];
         // A target's key file is not authenticated, and scrypt would take as much memory and time as it says.
         self.n.checked_mul(u64::from(self.r) * u64::from(self.p)).filter(|cost| *cost <= MAX_COST)?;
-        let cost = scrypt::Params::new(self.n.checked_ilog2()? as u8, self.r, self.p, bytes.len()).ok()?;
+        let cost = scrypt::Params::new(self.n.checked_ilog2()? as u8, self.r, self.p).ok()?;
         scrypt::scrypt(password, &self.salt.0, &cost, &mut bytes).ok()?;
         Some(Key::new(bytes))
     }

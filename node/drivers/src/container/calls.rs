@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use bollard::Docker;
 use bollard::errors::Error;
+use bollard::models::ImageInspect;
+use bollard::query_parameters::InspectImageOptions;
 use tokio::time::timeout;
 
 /// Timeout of a call. A working engine answers within this, even on a busy host.
@@ -10,6 +13,11 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(Error::RequestTimeoutError))
+}
+
+/// Describes an image as it is on this host's platform.
+pub(crate) async fn inspect_image(docker: &Docker, name: &str) -> Result<ImageInspect, Error> {
+    call(docker.inspect_image(name, None::<InspectImageOptions>)).await
 }
 
 pub(crate) fn status(error: &Error) -> Option<u16> {

@@ -293,7 +293,7 @@ impl Engine {
             (!spec.workload.mounts().is_empty() || !spec.data.is_empty()).then(|| self.freezes.count_start(spec));
         let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
         let started = self.long_call(&self.client()?, start).await;
-        started.map_err(|error| start_failure(&error, spec))
+        started.map(drop).map_err(|error| start_failure(&error, spec))
     }
 
     /// Waits until a container has exited, without a timeout and across engine restarts.

@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 
-use super::calls::{call, describe_error, status};
+use super::calls::{call, describe_error, inspect_image, status};
 use super::engine::Engine;
 use super::exec::ENGINE_UNAVAILABLE;
 use crate::ExecOutput;
@@ -73,7 +73,7 @@ impl Engine {
 
     async fn describe_image(&self, docker: &Docker, container: &str) -> Result<ContainerImage, Error> {
         let id = call(self.inspect(docker, container)).await?.image.unwrap_or_default();
-        let image = call(docker.inspect_image(&id)).await?;
+        let image = inspect_image(docker, &id).await?;
         let platform = format!("{}/{}", image.os.unwrap_or_default(), image.architecture.unwrap_or_default());
         Ok(ContainerImage { id, platform, bytes: image.size.unwrap_or_default().unsigned_abs() })
     }

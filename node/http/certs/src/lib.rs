@@ -13,9 +13,11 @@ mod tests;
 pub mod web;
 pub mod x509;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_gossip::model::OrderFault;
+use rustls::crypto::CryptoProvider;
 
 /// Why an attempt to get a certificate has failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,4 +47,11 @@ impl From<x509::Error> for Failure {
             _ => Self::new(OrderFault::Refused, error),
         }
     }
+}
+
+/// The cryptography of each TLS connection outside the cluster's own transport.
+#[must_use]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc would add a large C library")]
+    Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use dunlin_gossip::time::Wall;
 use rcgen::{DnType, ExtendedKeyUsagePurpose, KeyPair};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
@@ -37,7 +36,7 @@ pub fn create_certificate(now: Wall) -> Result<Pair, x509::Error> {
 /// Configures a server. A client that asks for the name in `named` gets that certificate, and any other the `pinned` one.
 #[must_use]
 pub fn configure_server(pinned: &Pair, named: Option<&(String, Pair)>) -> Option<Arc<ServerConfig>> {
-    let provider = Arc::new(default_provider());
+    let provider = crate::crypto_provider();
     let parse = |pair: &Pair| {
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).ok()?;
         CertifiedKey::from_der(x509::parse_chain(&pair.chain).ok()?, key, &provider).ok().map(Arc::new)
@@ -81,7 +80,7 @@ impl Pin {
     /// The library lacks TLS 1.3.
     pub fn configure_client(self) -> Result<Arc<ClientConfig>, Error> {
         let builder =
-            ClientConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13])?;
+            ClientConfig::builder_with_provider(crate::crypto_provider()).with_protocol_versions(&[&TLS13])?;
         Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(self)).with_no_client_auth()))
     }
 }
@@ -114,11 +113,11 @@ impl ServerCertVerifier for Pin {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = crate::crypto_provider().signature_verification_algorithms;
         rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        crate::crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

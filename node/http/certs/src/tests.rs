@@ -82,7 +82,7 @@ fn clients_accept_the_private_ca_only_for_private_names() {
         let (signed, authority) = sign(name);
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(parse_chain(&authority.chain).unwrap());
-        let provider = rustls::crypto::ring::default_provider().into();
+        let provider = crypto_provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
         let chain = parse_chain(&signed.chain).unwrap();
         let verdict = verifier.verify_server_cert(&chain[0], &[], &name.try_into().unwrap(), &[], UnixTime::now());

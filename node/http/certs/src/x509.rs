@@ -121,7 +121,7 @@ impl Pair {
         if let Some(flaw) = find_flaw_of_dates(own, now) {
             return Err(if flaw == ChainFlaw::Expired { Error::Expired } else { Error::NotYetValid });
         }
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crate::crypto_provider();
         if CertifiedKey::from_der(vec![own.as_raw().to_vec().into()], key.clone_key(), &provider).is_err() {
             return Err(Error::Unservable);
         }

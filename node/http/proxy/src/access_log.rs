@@ -4,6 +4,7 @@
 //! and a slow or full disk loses lines and delays no request. Queries are left out, since they often hold tokens.
 
 use std::cell::{Cell, RefCell};
+use std::fmt::NumBuffer;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -136,7 +137,7 @@ impl AccessLog {
         self.last_us.update(|last| if now == last { now + 1 } else { now });
         let mut batch = self.batch.borrow_mut();
         for number in [self.last_us.get(), outcome.status.into(), micros(outcome.duration), outcome.bytes] {
-            batch.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+            batch.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
             batch.push(b'\t');
         }
         batch.extend_from_slice(summary);

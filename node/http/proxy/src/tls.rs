@@ -16,7 +16,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::Identity;
 use crate::router::find_by_name;
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(dunlin_certs::crypto_provider);
 
 /// A certificate that is parsed at its first use, so that a change of one among thousands costs little.
 #[derive(Debug)]

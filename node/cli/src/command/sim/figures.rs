@@ -104,11 +104,11 @@ mod tests {
         std::fs::create_dir_all(&dir).expect("a folder");
         let file = dir.join("saved.json");
         let rows = ["spread".to_owned(), "cold-start".to_owned()];
-        run(&rows, Some(5), None, Some(&file), true).expect("it runs");
+        assert_eq!(run(&rows, Some(5), None, Some(&file), true).expect("it runs"), ExitCode::SUCCESS);
         let saved = read(&file).expect("it was written");
         // Without `--nodes`, the run uses the baseline's size.
         let second = dir.join("second.json");
-        run(&rows, None, Some(&file), Some(&second), true).expect("it runs");
+        assert_eq!(run(&rows, None, Some(&file), Some(&second), true).expect("it runs"), ExitCode::SUCCESS);
         assert_eq!(read(&second).expect("it was written"), saved);
         let watch = ProgressCounters::default();
         let again = measure(&rows, 5, Some(&saved), &watch).expect("it runs");

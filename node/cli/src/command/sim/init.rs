@@ -370,7 +370,7 @@ mod tests {
         let out = out.display().to_string();
         for inline in [&[][..], &["--inline"][..]] {
             let words = ["--from", &from, "--out", &out, "--nodes", "7", "--zones", "3", "--force", "--json"];
-            run(&parse_args(&[&words[..], inline].concat())).expect("it is written");
+            assert_eq!(run(&parse_args(&[&words[..], inline].concat())).expect("it is written"), ExitCode::SUCCESS);
             let text = std::fs::read_to_string(&out).expect("the file");
             assert_eq!(text.contains("file: \"compose.yaml\""), inline.is_empty(), "{text}");
             assert!(
@@ -404,7 +404,7 @@ mod tests {
         std::fs::write(path("shop/db.env"), "A=1").expect("a file");
         for inline in [&[][..], &["--inline"][..]] {
             let words = ["--from", &base, "--from", &over, "--project-directory", &folder, "--out", &out, "--force"];
-            run(&parse_args(&[&words[..], inline].concat())).expect("it is written");
+            assert_eq!(run(&parse_args(&[&words[..], inline].concat())).expect("it is written"), ExitCode::SUCCESS);
             assert_eq!(dunlin_sim::cli::load(&out).expect("it can be read").services.len(), 2);
         }
     }
@@ -418,7 +418,7 @@ mod tests {
         for compose in ["name: x\nservices: {web: {image: web}}\n", COMPOSE] {
             std::fs::write(&from, compose).expect("a file");
             let words = ["--from", &from, "--out", &out, "--nodes", "30", "--zones", "3", "--force", "--json"];
-            run(&parse_args(&words)).expect("it is written");
+            assert_eq!(run(&parse_args(&words)).expect("it is written"), ExitCode::SUCCESS);
             let scenario = dunlin_sim::cli::load(&out).expect("it can be read");
             let in_a = |hosts: u32| (0..hosts).filter(|no| scenario.zone_of(*no) == 0).count();
             assert_eq!((scenario.hosts, in_a(10), in_a(30), in_a(100)), (30, 4, 10, 34), "{compose}");

@@ -157,7 +157,7 @@ mod tests {
             report: Some(folder.clone()),
             json: true,
         };
-        run(&args).expect("it runs");
+        assert_eq!(run(&args).expect("it runs"), ExitCode::SUCCESS);
         let text = |name: &str| std::fs::read_to_string(folder.join(name)).expect("it was written");
         let document: serde_json::Value = serde_json::from_str(&text("sweep.json")).expect("JSON");
         let of = |name: &str| document["rows"][1][name].as_u64();

@@ -63,7 +63,7 @@ impl Permit {
     /// Sets the end, unless it has passed.
     fn extend(&self, until: Wall) {
         let renew = |end| (now().0 < end).then_some(until.0);
-        let _has_ended = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, renew);
+        let _has_ended = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, renew);
     }
 }
 

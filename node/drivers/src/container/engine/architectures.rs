@@ -6,7 +6,7 @@ use bollard::errors::Error;
 
 use super::with_default_tag;
 use crate::Drivers;
-use crate::container::calls::{call, status};
+use crate::container::calls::{inspect_image, status};
 
 impl Drivers {
     /// Those of these images that the engine has, each with its architecture, or an empty text if that is unknown. None
@@ -17,7 +17,7 @@ impl Drivers {
         let mut present = BTreeMap::new();
         for image in images {
             let name = engine.find_name(&docker, image).await;
-            let architecture = match call(docker.inspect_image(&with_default_tag(&name))).await {
+            let architecture = match inspect_image(&docker, &with_default_tag(&name)).await {
                 Ok(found) => found.architecture.unwrap_or_default(),
                 // The image exists even if the client library cannot parse its description.
                 Err(Error::JsonDataError { .. }) => String::new(),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::errors::Error;
+use bollard::query_parameters::ExportImageOptions;
 use dunlin_core::images::cache::split;
 use dunlin_images::Digest;
 use futures_util::stream;
@@ -22,7 +23,7 @@ use super::pulls::Job;
 use super::queue::{Queue, STALL_TIMEOUT};
 use super::release::receive_image;
 use super::stored::{check_architecture, give_to_engine, has_image};
-use crate::container::calls::{call, text};
+use crate::container::calls::{inspect_image, text};
 use crate::{Drivers, ImageSource, PullAnswer};
 
 /// A node that is asked to pull an image answers within this time, even if it has not finished.
@@ -116,7 +117,7 @@ async fn export(
     if store.find_cached(image).is_some() {
         return Ok(());
     }
-    let found = call(docker.inspect_image(name)).await.map_err(|error| match error {
+    let found = inspect_image(&docker, name).await.map_err(|error| match error {
         // The containerd store skips the download of a layer that it has unpacked for another image, in whatever
         // compression. It then describes the image without its layers, and cannot export it.
         Error::JsonDataError { .. } => "its engine has not kept all layers of the image".to_owned(),
@@ -130,7 +131,7 @@ async fn export(
     store.check_cache_room(bytes).await.map_err(|problem| problem.to_string())?;
     // Engines before 25 write the whole archive to their disk before they answer.
     let docker = docker.with_timeout(STALL_TIMEOUT);
-    let export = (docker.export_image(&id).boxed(), Arc::clone(queue));
+    let export = (docker.export_image(&id, None::<ExportImageOptions>).boxed(), Arc::clone(queue));
     let pieces = stream::try_unfold(export, |(mut archive, queue)| async move {
         let piece = timeout(STALL_TIMEOUT, archive.try_next()).await?.map_err(io::Error::other)?;
         queue.record_activity();

@@ -11,7 +11,7 @@ use dunlin_core::images::release::{self, SHORT_DIGEST};
 
 use super::Engine;
 use crate::Drivers;
-use crate::container::calls::call;
+use crate::container::calls::{call, inspect_image};
 
 impl Drivers {
     /// The bytes of each of these images that the engine has under its retention tag. None if it does not answer.
@@ -76,7 +76,7 @@ impl Engine {
         let Reference { repository, tag: Some(tag), digest: Some(digest) } = Reference::parse(image) else { return };
         let (Ok(docker), Some(current)) = (self.client(), self.retention_tag(image)) else { return };
         let plain = format!("{repository}:{tag}");
-        let may_move = match call(docker.inspect_image(&plain)).await {
+        let may_move = match inspect_image(&docker, &plain).await {
             Ok(found) => {
                 let has_tag = |end: &str| found.repo_tags.iter().flatten().any(|name| name.ends_with(end));
                 has_tag(&self.tag_suffix()) && !has_tag(&current)
@@ -96,7 +96,7 @@ impl Engine {
         let (Ok(docker), Some(current)) = (self.client(), self.retention_tag(image)) else { return };
         let plain = format!("{repository}:{tag}");
         let suffix = self.tag_suffix();
-        let Ok(found) = call(docker.inspect_image(&plain)).await else { return };
+        let Ok(found) = inspect_image(&docker, &plain).await else { return };
         let names = found.repo_tags.unwrap_or_default();
         let is_retained = names.len() > 1 && names.iter().any(|name| name.ends_with(&suffix));
         let is_current = names.iter().any(|name| name.ends_with(&current));

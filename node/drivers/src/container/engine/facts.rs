@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{Engine, PING_TIMEOUT};
-use crate::container::calls::{call, describe_error, status};
+use crate::container::calls::{call, describe_error, inspect_image, status};
 
 /// Docker's defaults for a `HEALTHCHECK`.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,7 +41,7 @@ impl Engine {
         if empty_mounts > 0
             && let Some((id, written)) = container.image.zip(spec.workload.image())
         {
-            let image = call(docker.inspect_image(&id)).await.ok().and_then(|image| image.config);
+            let image = inspect_image(&docker, &id).await.ok().and_then(|image| image.config);
             if runs_server(image.as_ref(), written) {
                 let exposed = config.exposed_ports.iter().flatten();
                 server_ports = exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();

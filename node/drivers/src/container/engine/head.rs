@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -183,7 +182,7 @@ impl Session<'_> {
             .timeout_global(Some(self.until.saturating_duration_since(Instant::now())));
         if self.route.is_insecure {
             let tls = TlsConfig::builder()
-                .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .unversioned_rustls_crypto_provider(dunlin_certs::crypto_provider())
                 .disable_verification(true);
             return Ok(config.tls_config(tls.build()).build().new_agent());
         }

@@ -5,7 +5,7 @@ use bollard::models::ContainerCreateBody;
 use dunlin_core::contract::{StartFailure, StartSpec};
 
 use super::CreateError;
-use crate::container::calls::{call, describe_error, status};
+use crate::container::calls::{describe_error, inspect_image, status};
 
 /// Removes from the request each default variable that the image sets itself.
 pub(super) async fn drop_defaults(
@@ -14,7 +14,7 @@ pub(super) async fn drop_defaults(
     body: &mut ContainerCreateBody,
 ) -> Result<(), CreateError> {
     let Some(image) = body.image.as_deref().filter(|_| !spec.default_variables.is_empty()) else { return Ok(()) };
-    let of_image = match call(docker.inspect_image(image)).await {
+    let of_image = match inspect_image(docker, image).await {
         Ok(image) => image.config.and_then(|config| config.env).unwrap_or_default(),
         // The image is missing. Creating the container then fails too, which triggers a pull and a retry.
         Err(error) if status(&error) == Some(404) => return Ok(()),

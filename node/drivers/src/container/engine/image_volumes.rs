@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::{Engine, with_default_tag};
-use crate::container::calls::{call, status};
+use crate::container::calls::{call, inspect_image, status};
 
 impl Engine {
     /// The `VOLUME` paths of a specification's image, which the engine knows as `local_name`. `None` if it does not.
@@ -28,7 +28,7 @@ impl Engine {
 
     async fn inspect_image_volumes(&self, docker: &Docker, image: &str) -> Result<Option<BTreeSet<String>>, Error> {
         let image = with_default_tag(image);
-        let description = match call(docker.inspect_image(&image)).await {
+        let description = match inspect_image(docker, &image).await {
             Ok(found) => {
                 return Ok(Some(found.config.and_then(|config| config.volumes).into_iter().flatten().collect()));
             }

@@ -246,7 +246,11 @@ fn self_signed_registry_is_accepted_only_if_insecure_or_trusted() {
     let key = rcgen::KeyPair::generate().unwrap();
     let own = params.self_signed(&key).unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.der().clone()], key);
+    let config = ServerConfig::builder_with_provider(dunlin_certs::crypto_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![own.der().clone()], key);
     let config = Arc::new(config.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let host = listener.local_addr().unwrap().to_string();

@@ -21,7 +21,7 @@ use super::progress::{Meters, PATIENCE, Source};
 use super::queue::Queue;
 use super::release::{NO_IMAGE_LABEL, is_blob_lost, is_disk_full, receive_image};
 use super::{Engine, stored, with_default_tag};
-use crate::container::calls::{call, describe_error, status};
+use crate::container::calls::{describe_error, inspect_image, status};
 use crate::{Drivers, ImageSource};
 
 /// The maximum number of running and queued pulls.
@@ -262,7 +262,7 @@ impl Engine {
         let fetched = async {
             let docker = self.client()?;
             let name = self.find_name(&docker, image).await;
-            match call(docker.inspect_image(&with_default_tag(&name))).await {
+            match inspect_image(&docker, &with_default_tag(&name)).await {
                 // The image exists even if the client library cannot parse its description.
                 Ok(_) | Err(Error::JsonDataError { .. }) => {
                     if name == image {

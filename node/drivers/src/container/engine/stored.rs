@@ -24,7 +24,7 @@ use super::pulled::PulledImages;
 use super::queue::STALL_TIMEOUT;
 use super::release::{is_blob_lost, is_disk_full, receive_image};
 use super::{Engine, with_default_tag};
-use crate::container::calls::{call, status, text};
+use crate::container::calls::{call, inspect_image, status, text};
 use crate::{Drivers, ImageSource};
 
 /// Numbers the pulls. Each uses its own repository name, so removing its reference does not disturb another pull.
@@ -44,7 +44,7 @@ impl Drivers {
 
 /// True if the engine has an image under this name. None if the engine does not answer.
 pub(super) async fn has_image(docker: &Docker, image: &str) -> Option<bool> {
-    match call(docker.inspect_image(&with_default_tag(image))).await {
+    match inspect_image(docker, &with_default_tag(image)).await {
         Ok(_) | Err(Error::JsonDataError { .. }) => Some(true),
         Err(error) => (status(&error) == Some(404)).then_some(false),
     }

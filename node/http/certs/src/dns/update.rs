@@ -78,7 +78,8 @@ impl Updater {
         if update.queries.is_empty() {
             return Err(io::Error::other(format!("it has no zone for {name}")));
         }
-        let mut record = Record::from_rdata(parse_name(name)?, TTL, RData::TXT(TXT::new(vec![value.to_owned()])));
+        let text = TXT::try_new([value.as_bytes()].into_iter()).map_err(io::Error::other)?;
+        let mut record = Record::from_rdata(parse_name(name)?, TTL, RData::TXT(text));
         if action == Action::Remove {
             record.dns_class = DNSClass::NONE;
             record.ttl = 0;

@@ -22,7 +22,7 @@ fn read_certificate(pair: &Pair) -> CertificateDer<'static> {
 /// Starts a server for one request, and returns its URL.
 fn serve(pair: &Pair) -> String {
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(crate::crypto_provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
     let identity = CertifiedKey::new(vec![read_certificate(pair)], key);

@@ -19,9 +19,9 @@ pub fn configure_tls(roots: &[CertificateDer<'_>]) -> Result<Arc<ClientConfig>, 
     let mut anchors = RootCertStore::empty();
     anchors.add_parsable_certificates(trusted.iter().cloned());
 
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crate::crypto_provider();
     let verifier = Verifier { trusted, anchors, algorithms: provider.signature_verification_algorithms };
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth()))
 }
 

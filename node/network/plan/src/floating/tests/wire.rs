@@ -245,8 +245,8 @@ fn owner_that_loses_its_label_offers_the_address_as_it_releases() {
 fn wired_host_comes_before_wireless_ones() {
     for seed in 0..5 {
         let mut world = World::new(4, seed);
-        for n in 0..3 {
-            world.hosts[n].is_wireless = true;
+        for host in &mut world.hosts[..3] {
+            host.is_wireless = true;
         }
         assert_eq!(world.settle()[0], 3);
     }
