@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::cluster::{Node, TIMEOUT};
@@ -100,7 +101,7 @@ impl Viewer {
         let shared = Arc::clone(&received);
         std::thread::spawn(move || {
             let lines = BufReader::new(reader).lines().map_while(Result::ok);
-            current.read(lines, |synced| *shared.lock().expect("no panic") = Some(synced.clone()));
+            current.read(lines, |synced| *shared.lock() = Some(synced.clone()));
         });
         Self { socket, received }
     }
@@ -111,7 +112,7 @@ impl Viewer {
     /// If that does not happen in time.
     pub fn until<T>(&self, what: &str, mut probe: impl FnMut(Received) -> Result<T, String>) -> T {
         until(what, TIMEOUT, || {
-            let received = self.received.lock().expect("no panic").clone();
+            let received = self.received.lock().clone();
             probe(received.ok_or("nothing is synced yet")?)
         })
     }

@@ -8,7 +8,6 @@ mod tags;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::Mutex;
 
 use dunlin_test_host::engine::{ContainerCleanup, Image, containers, docker};
 use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
@@ -16,6 +15,7 @@ use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::wait::until;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// Two HTTP servers: one on a node-assigned port, and one on a fixed port.

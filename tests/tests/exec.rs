@@ -4,12 +4,13 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dunlin_tests::cluster::{Cluster, Node, TIMEOUT, text};
 use dunlin_tests::wait::until;
 use nix::pty::{Winsize, openpty};
 use nix::sys::termios::{Termios, tcgetattr};
+use parking_lot::Mutex;
 
 const STACK: &str = "services:
   web:
@@ -200,11 +201,11 @@ fn exec_forwards_terminal_size_and_keys() {
     std::thread::spawn(move || {
         let mut piece = [0; 256];
         while let Ok(count @ 1..) = screen.read(&mut piece) {
-            sink.lock().expect("no poisoned lock").extend_from_slice(&piece[..count]);
+            sink.lock().extend_from_slice(&piece[..count]);
         }
     });
     until("the command to print the terminal's size", TIMEOUT, || {
-        let shown = text(&shown.lock().expect("no poisoned lock"));
+        let shown = text(&shown.lock());
         if shown.contains("33 99") { Ok(()) } else { Err(shown) }
     });
     assert!(mode() != before, "the terminal is in raw mode, so Ctrl-C is passed on");

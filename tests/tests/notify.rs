@@ -2,10 +2,11 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dunlin_tests::cluster::{Cluster, Node, TIMEOUT, text};
 use dunlin_tests::wait::until;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// The secret part of each URL.
@@ -41,7 +42,7 @@ impl Receiver {
                 let mut body = String::new();
                 reader.take(length.unwrap_or(0)).read_to_string(&mut body).expect("the body");
                 if status == 200 {
-                    log.lock().expect("no panic").push(Received { head, body });
+                    log.lock().push(Received { head, body });
                 }
                 let size = TOKEN.len();
                 let _gone =
@@ -56,7 +57,7 @@ impl Receiver {
     }
 
     fn accepted(&self) -> Vec<Received> {
-        self.accepted.lock().expect("no panic").clone()
+        self.accepted.lock().clone()
     }
 
     fn wait_for(&self, count: usize) -> Vec<Received> {

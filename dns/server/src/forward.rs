@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -14,6 +14,7 @@ use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_names::Fqdn;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, Record, RecordType};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -214,18 +215,14 @@ impl Forwarder {
         forwarder
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn draw(&self) -> u64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.rng.lock().next_u64()
     }
 
     /// Replaces the resolvers and clears the cache, because another network may resolve names differently.
     pub(crate) fn set_upstreams(&self, upstreams: &[Upstream]) {
         self.groups.store(Arc::new(group_by_zone(upstreams, &self.groups.load(), None)));
-        self.state().cache = Cache::default();
+        self.state.lock().cache = Cache::default();
         self.has_new.notify_one();
     }
 
@@ -250,7 +247,7 @@ impl Forwarder {
             misses: read(&self.misses),
             stale: read(&self.stale),
             failed: read(&self.failed),
-            cached: self.state().cache.len() as u64,
+            cached: self.state.lock().cache.len() as u64,
             healthy: members().filter(|member| member.is_healthy(now)).count() as u64,
             resolvers: members().count() as u64,
             looping: groups.iter().map(Group::count_looping).sum(),
@@ -266,7 +263,7 @@ impl Forwarder {
         }
         // Recursion is available for this name, even if it is not for others.
         incoming.offers_recursion = true;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(cached) = state.cache.fresh(&key, now) {
             drop(state);
             add(&self.hits);
@@ -399,7 +396,7 @@ impl Flight {
         };
         let cached = cached.map(Arc::new);
         let now = Instant::now();
-        let mut state = forwarder.state();
+        let mut state = forwarder.state.lock();
         let stale = match cached.as_deref() {
             Some(cached) if cached.is_answer() => None,
             _ => state.cache.stale(&self.key, now),
@@ -434,7 +431,7 @@ impl Flight {
     fn serve_stale(&self) {
         let forwarder = &self.forwarder;
         let now = Instant::now();
-        let mut state = forwarder.state();
+        let mut state = forwarder.state.lock();
         let Some(stale) = state.cache.stale(&self.key, now) else { return };
         state.cache.record_failure(&self.key, now);
         let waiting = state.flights.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
@@ -450,7 +447,7 @@ impl Flight {
 impl Drop for Flight {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.forwarder.state().flights.remove(&self.key);
+            self.forwarder.state.lock().flights.remove(&self.key);
         }
     }
 }
@@ -610,7 +607,7 @@ mod tests {
         let address = RData::A(rdata::A::new(192, 0, 2, 1));
         old.add_answer(Record::from_rdata(Name::from_ascii("old.example.").unwrap(), 1, address.clone()));
         let old = Arc::new(CachedResponse::new(old, 50, Instant::now() - Duration::from_secs(10)));
-        forwarder.state().cache.put(key("old.example."), old);
+        forwarder.state.lock().cache.put(key("old.example."), old);
         let clients = MAX_WAITING / MAX_PER_CLIENT;
         for from in 0..clients {
             for channel in channels.drain(..MAX_PER_CLIENT) {

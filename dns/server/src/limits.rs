@@ -9,11 +9,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use dunlin_gossip::hash::hash64_with;
 use dunlin_gossip::time::millis;
+use parking_lot::Mutex;
 
 /// Buckets per thread. A secret hash seed decides which clients share one.
 const BUCKETS: usize = 4_096;
@@ -122,7 +123,7 @@ pub(crate) struct Permit(Arc<ConcurrencyLimit>, IpAddr);
 impl Permit {
     pub(crate) fn take(permits: &Arc<ConcurrencyLimit>, client: IpAddr) -> Option<Self> {
         let client = client_key(client);
-        let mut held = permits.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = permits.held.lock();
         let all: usize = held.values().sum();
         let own = held.get(&client).copied().unwrap_or(0);
         if all >= permits.all || own >= permits.per_client {
@@ -135,7 +136,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.held.lock();
         match held.get_mut(&self.1) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => {
@@ -263,7 +264,7 @@ mod tests {
         assert_eq!(taken.iter().flatten().count(), 32);
         assert!(take("2001:db8:0:2::1".into()).is_some() && take("192.0.2.1".into()).is_some());
         drop(taken);
-        assert!(permits.held.lock().unwrap().is_empty());
+        assert!(permits.held.lock().is_empty());
     }
 
     #[test]

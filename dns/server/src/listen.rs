@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -13,6 +13,7 @@ use dunlin_gossip::model::{DnsPolicy, is_public};
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, MemberNames, NameChange, Zone};
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
 use socket2::{SockRef, Type};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;

@@ -6,10 +6,9 @@
 //! A query from a node's address need not be a workload's: that host may use this server as its resolver, and a relayed
 //! query would then loop. So the other node tells only whether it has received the same query itself.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
@@ -43,7 +42,7 @@ impl Shared {
         let zone = self.zone.load();
         let address = match self.network.load().as_ref().and_then(|network| network.find_other_host(client)) {
             Some((node, address)) => zone.is_up(node).then_some(address.into())?,
-            None if zone.has_peer_at(client.address) && !self.silent_nodes().contains(&client.address) => {
+            None if zone.has_peer_at(client.address) && !self.silent_nodes.lock().contains(&client.address) => {
                 client.address
             }
             None => return None,
@@ -123,15 +122,11 @@ impl Shared {
         message.response_code == ResponseCode::NoError && (has_echo || !needs_echo)
     }
 
-    fn silent_nodes(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
-        self.silent_nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stops relaying to a node's address until it answers. Its port may be closed for good, and its host may still use
     /// this server as its resolver.
     fn watch_silent_node(self: &Arc<Self>, node: Resolver, id: u16) {
         let address = node.address.ip();
-        if !self.silent_nodes().insert(address) {
+        if !self.silent_nodes.lock().insert(address) {
             return;
         }
         let shared = Arc::clone(self);
@@ -142,7 +137,7 @@ impl Shared {
                 }
                 sleep(PROBE_PAUSE).await;
             }
-            shared.silent_nodes().remove(&address);
+            shared.silent_nodes.lock().remove(&address);
         });
     }
 

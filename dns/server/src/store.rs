@@ -2,8 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use socket2::{Socket, Type};
 
 #[derive(Debug)]
@@ -20,28 +20,24 @@ struct Entry {
 pub struct SocketStore(Mutex<Vec<Entry>>);
 
 impl SocketStore {
-    fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a bound socket.
     ///
     /// # Errors
     /// If it has no IP address.
     pub fn insert(&self, socket: Socket) -> io::Result<()> {
         let address = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
-        self.entries().push(Entry { address, kind: socket.r#type()?, socket, is_served: false });
+        self.0.lock().push(Entry { address, kind: socket.r#type()?, socket, is_served: false });
         Ok(())
     }
 
     /// True if the store has no socket.
     pub fn is_empty(&self) -> bool {
-        self.entries().is_empty()
+        self.0.lock().is_empty()
     }
 
     /// True if the store has sockets, and their wildcard addresses differ from those in `listen`.
     pub fn has_other_wildcards(&self, listen: &[SocketAddr]) -> bool {
-        let stored: Vec<SocketAddr> = self.entries().iter().map(|entry| entry.address).collect();
+        let stored: Vec<SocketAddr> = self.0.lock().iter().map(|entry| entry.address).collect();
         let mut wildcards = stored.iter().chain(listen).filter(|address| address.ip().is_unspecified());
         !stored.is_empty() && wildcards.any(|address| stored.contains(address) != listen.contains(address))
     }
@@ -51,30 +47,30 @@ impl SocketStore {
     /// # Errors
     /// If the process has too many open files.
     pub fn duplicate(&self) -> io::Result<Vec<Socket>> {
-        self.entries().iter().map(|entry| entry.socket.try_clone()).collect()
+        self.0.lock().iter().map(|entry| entry.socket.try_clone()).collect()
     }
 
     /// Closes the sockets that no server reads, so that their clients try another server at once.
     pub fn close_unserved(&self) {
-        self.entries().retain(|entry| entry.is_served);
+        self.0.lock().retain(|entry| entry.is_served);
     }
 
     /// Closes the sockets that no server reads and that may prevent a bind to `address`.
     pub(crate) fn make_room_for(&self, address: SocketAddr) {
         let overlaps = |other| crate::covers(&[other], address) || crate::covers(&[address], other);
-        self.entries().retain(|entry| entry.is_served || !overlaps(entry.address));
+        self.0.lock().retain(|entry| entry.is_served || !overlaps(entry.address));
     }
 
     /// Duplicates the sockets of an address that no server reads.
     pub(crate) fn find(&self, address: SocketAddr, kind: Type) -> io::Result<Vec<Socket>> {
-        let entries = self.entries();
+        let entries = self.0.lock();
         let found = entries.iter().filter(|entry| !entry.is_served && entry.address == address && entry.kind == kind);
         found.map(|entry| entry.socket.try_clone()).collect()
     }
 
     /// Records the addresses whose sockets a server reads.
     pub(crate) fn set_served(&self, addresses: &[SocketAddr]) {
-        for entry in self.entries().iter_mut() {
+        for entry in self.0.lock().iter_mut() {
             entry.is_served = addresses.contains(&entry.address);
         }
     }

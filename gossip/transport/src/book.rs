@@ -6,11 +6,12 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::RosterEntry;
+use parking_lot::{Mutex, RwLock};
 
 use crate::anchor::Anchor;
 use crate::fallback::Fallbacks;
@@ -102,33 +103,33 @@ impl Book {
     }
 
     pub(crate) fn anchor(&self) -> Arc<Anchor> {
-        Arc::clone(&self.anchor.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.anchor.read())
     }
 
     pub(crate) fn trust(&self, anchor: Anchor) {
-        *self.anchor.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(anchor);
+        *self.anchor.write() = Arc::new(anchor);
     }
 
     /// Records that a member's certificate was rejected. Either its credentials or this node's are stale.
     pub(crate) fn mark_stale(&self, node: NodeId) {
-        self.stale.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+        self.stale.lock().insert(node);
     }
 
     /// True if the node's certificate was rejected since the last call.
     pub(crate) fn take_stale(&self, node: NodeId) -> bool {
-        self.stale.lock().unwrap_or_else(PoisonError::into_inner).remove(&node)
+        self.stale.lock().remove(&node)
     }
 
     fn read<T>(&self, f: impl FnOnce(&HashMap<NodeId, Peer>) -> T) -> T {
-        f(&self.peers.read().unwrap_or_else(PoisonError::into_inner))
+        f(&self.peers.read())
     }
 
     fn write<T>(&self, f: impl FnOnce(&mut HashMap<NodeId, Peer>) -> T) -> T {
-        f(&mut self.peers.write().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.peers.write())
     }
 
     fn is_forgotten(&self, node: NodeId) -> bool {
-        self.forgotten.read().unwrap_or_else(PoisonError::into_inner).contains(&node)
+        self.forgotten.read().contains(&node)
     }
 
     /// Adds or updates a peer. The entry's certificate only identifies the admitted key and is not verified: it dates
@@ -139,7 +140,7 @@ impl Book {
             return Err(BookError::OtherNode);
         }
         let known: Vec<SocketAddr> = if addresses.is_empty() { &entry.addresses } else { addresses }.to_vec();
-        self.forgotten.write().unwrap_or_else(PoisonError::into_inner).remove(&entry.node);
+        self.forgotten.write().remove(&entry.node);
         self.write(|peers| {
             let peer = peers.entry(entry.node).or_insert_with(|| Peer {
                 public_key: Vec::new(),
@@ -167,15 +168,15 @@ impl Book {
     }
 
     pub(crate) fn remove(&self, node: NodeId) {
-        self.removed.write().unwrap_or_else(PoisonError::into_inner).insert(node);
+        self.removed.write().insert(node);
         self.write(|peers| peers.remove(&node));
-        self.forgotten.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        self.forgotten.write().remove(&node);
     }
 
     /// Marks a node as forgotten: it is no longer a member, but its key is still recognized.
     pub(crate) fn forget(&self, node: NodeId) {
         self.write(|peers| peers.remove(&node));
-        self.forgotten.write().unwrap_or_else(PoisonError::into_inner).insert(node);
+        self.forgotten.write().insert(node);
     }
 
     /// The roster status of the owner of `public_key`.
@@ -183,7 +184,7 @@ impl Book {
         let node = node_id(public_key);
         if self.read(|peers| peers.get(&node).is_some_and(|p| p.public_key == public_key)) {
             PeerStatus::Admitted(node)
-        } else if self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(&node) {
+        } else if self.removed.read().contains(&node) {
             PeerStatus::Removed(node)
         } else if self.is_forgotten(node) {
             PeerStatus::Forgotten(node)
@@ -247,7 +248,7 @@ impl Book {
     pub(crate) fn record_packet(&self, node: NodeId, from: SocketAddr) {
         self.read(|peers| {
             if let Some(peer) = peers.get(&node) {
-                *peer.last_packet.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), from));
+                *peer.last_packet.lock() = Some((Instant::now(), from));
             }
         });
         self.record_source(node, from);
@@ -255,7 +256,7 @@ impl Book {
 
     /// The time and the source of a member's newest packet.
     pub(crate) fn last_packet(&self, node: NodeId) -> Option<(Instant, SocketAddr)> {
-        self.read(|peers| *peers.get(&node)?.last_packet.lock().unwrap_or_else(PoisonError::into_inner))
+        self.read(|peers| *peers.get(&node)?.last_packet.lock())
     }
 
     /// Records that authentic, non-replayed traffic from `node` came from `from`.

@@ -8,10 +8,10 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
+use parking_lot::Mutex;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
@@ -35,7 +35,7 @@ pub(crate) struct AwaitedDialBack(Mutex<Option<(DialBackNonce, mpsc::Sender<()>)
 impl AwaitedDialBack {
     /// Returns true if the datagram is a copy of the awaited dial-back, and reports its arrival.
     pub(crate) fn receive(&self, datagram: &[u8]) -> bool {
-        let awaited = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let awaited = self.0.lock();
         let Some((nonce, arrival)) = awaited.as_ref() else { return false };
         if datagram.get(NONCE_OFFSET..) != Some(nonce.as_slice()) {
             return false;
@@ -54,7 +54,7 @@ impl Net {
         let mut nonce = DialBackNonce::default();
         SystemRandom::new().fill(&mut nonce).map_err(|_| io::Error::other("the system gives no random bytes"))?;
         let (sender, arrival) = mpsc::channel(1);
-        *self.inner.packets.dial_back.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((nonce, sender));
+        *self.inner.packets.dial_back.0.lock() = Some((nonce, sender));
         Ok((nonce, arrival))
     }
 

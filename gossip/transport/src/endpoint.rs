@@ -4,11 +4,12 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
 use dunlin_gossip::id::{Generation, NodeId};
+use parking_lot::{Mutex, RwLock};
 use quinn::{Endpoint, EndpointConfig};
 use quinn_proto::HashedConnectionIdGenerator;
 use tokio::sync::{Semaphore, broadcast, mpsc};
@@ -143,7 +144,7 @@ pub(crate) struct Inner {
     pub(crate) duplicate_client: quinn::ClientConfig,
     handover_client: quinn::ClientConfig,
     voucher_client: quinn::ClientConfig,
-    tables: Mutex<Tables>,
+    pub(crate) tables: Mutex<Tables>,
     next_id: AtomicU64,
     tasks: Mutex<Vec<AbortHandle>>,
 }
@@ -216,7 +217,7 @@ impl Net {
             tasks: Mutex::default(),
         });
         tasks.push(tokio::spawn(serve::accept(Arc::clone(&inner))).abort_handle());
-        *inner.tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
+        *inner.tasks.lock() = tasks;
         Ok(Self { inner })
     }
 
@@ -241,7 +242,7 @@ impl Net {
         let anchor = Anchor::new(&credentials).map_err(|e| NetError::Keys(e.to_string()))?;
         inner.resolver.change(&inner.keys, &credentials)?;
         inner.book.trust(anchor);
-        *inner.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+        *inner.credentials.write() = credentials;
         Ok(())
     }
 
@@ -250,7 +251,7 @@ impl Net {
         let inner = &self.inner;
         match change {
             PeerChange::Admitted { entry, addresses } => match inner.book.admit(entry, addresses) {
-                Ok(()) => inner.packets.sealer().admit(entry.node, entry.seal_key),
+                Ok(()) => inner.packets.sealer.lock().admit(entry.node, entry.seal_key),
                 Err(why) => {
                     tracing::warn!(node = %entry.node, %why, "the roster's entry is unusable; the node is not served")
                 }
@@ -264,9 +265,9 @@ impl Net {
                     inner.book.remove(*node);
                     CloseReason::Removed
                 };
-                inner.packets.sealer().remove(*node);
+                inner.packets.sealer.lock().remove(*node);
                 let theirs: Vec<_> =
-                    inner.tables().connections.values().filter(|c| c.peer == *node).map(Arc::clone).collect();
+                    inner.tables.lock().connections.values().filter(|c| c.peer == *node).map(Arc::clone).collect();
                 for conn in theirs {
                     closing.close(&conn.quinn, "no longer a member");
                 }
@@ -278,7 +279,7 @@ impl Net {
     pub fn send_packet(&self, to: NodeId, bytes: Vec<u8>) {
         let inner = &self.inner;
         let Some(address) = inner.book.packet_address(to) else { return };
-        let sealed = inner.packets.sealer().seal(to, &bytes);
+        let sealed = inner.packets.sealer.lock().seal(to, &bytes);
         match sealed {
             Ok(datagram) => inner.send_sealed(to, address, datagram),
             Err(why) => tracing::warn!(%to, %why, "a packet was not sent"),
@@ -287,7 +288,7 @@ impl Net {
 
     /// Dials a peer. `LinkUp` or `LinkDown` reports the result. Does nothing if a dial to the peer is in progress.
     pub fn dial(&self, peer: NodeId) {
-        if self.inner.tables().dialling.insert(peer) {
+        if self.inner.tables.lock().dialling.insert(peer) {
             tokio::spawn(Arc::clone(&self.inner).dial(peer));
         }
     }
@@ -345,7 +346,7 @@ impl Net {
 
     /// Queues a frame. Ignores an unknown link, because its `LinkDown` event is already queued.
     pub fn send_frame(&self, link: LinkId, bytes: Arc<[u8]>, class: FrameClass) {
-        let found = self.inner.tables().links.get(&link).map(Arc::clone);
+        let found = self.inner.tables.lock().links.get(&link).map(Arc::clone);
         if let Some(link) = found {
             link.send(bytes, class);
         }
@@ -353,7 +354,7 @@ impl Net {
 
     /// Closes a link, which emits `LinkDown`. Requests are not affected.
     pub fn hangup(&self, link: LinkId, reason: &str) {
-        let found = self.inner.tables().links.get(&link).map(Arc::clone);
+        let found = self.inner.tables.lock().links.get(&link).map(Arc::clone);
         if let Some(link) = found {
             link.end(reason);
         }
@@ -364,7 +365,7 @@ impl Net {
     pub fn stats(&self) -> NetStats {
         let counters = &self.inner.packets.counters;
         let (sealed, quic) = self.inner.socket.traffic();
-        let tables = self.inner.tables();
+        let tables = self.inner.tables.lock();
         NetStats {
             sealed,
             quic,
@@ -382,7 +383,7 @@ impl Net {
         self.inner.endpoint.close(CloseReason::Stopping.code(), b"the agent stops");
         // A peer that misses the close detects it by timeout.
         let _best_effort = tokio::time::timeout(CLOSE_TIMEOUT, self.inner.endpoint.wait_idle()).await;
-        let tasks = std::mem::take(&mut *self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
         tasks.iter().for_each(AbortHandle::abort);
     }
 }
@@ -403,11 +404,7 @@ impl Inner {
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
-        self.credentials.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.credentials.read().clone()
     }
 
     pub(crate) async fn emit(&self, event: NetEvent) {
@@ -420,10 +417,10 @@ impl Inner {
     pub(crate) fn register(self: &Arc<Self>, quinn: quinn::Connection, peer: NodeId) -> Option<Arc<Conn>> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let conn = Arc::new(Conn::new(id, quinn, peer));
-        self.tables().connections.insert(id, Arc::clone(&conn));
+        self.tables.lock().connections.insert(id, Arc::clone(&conn));
         // Check after inserting: a concurrent removal either finds the connection in the table or is seen here.
         if !self.book.may_link(peer) {
-            self.tables().connections.remove(&id);
+            self.tables.lock().connections.remove(&id);
             CloseReason::Removed.close(&conn.quinn, "no longer a member");
             return None;
         }
@@ -436,7 +433,7 @@ impl Inner {
     }
 
     pub(crate) fn unregister(&self, conn: &Conn) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         if tables.connections.remove(&conn.id).is_some() {
             tables.closed.count(&conn.quinn);
         }
@@ -454,10 +451,10 @@ impl Inner {
         let peer = conn.peer;
         let link = Arc::new(Link::new(id, conn));
         self.since.get_or_init(Instant::now);
-        self.tables().links.insert(id, Arc::clone(&link));
+        self.tables.lock().links.insert(id, Arc::clone(&link));
         self.emit(NetEvent::LinkUp { link: id, peer, inbound }).await;
         let reason = link.run(send, recv, &self.events).await;
-        self.tables().links.remove(&id);
+        self.tables.lock().links.remove(&id);
         self.emit(NetEvent::LinkDown { link: Some(id), peer, reason }).await;
     }
 
@@ -468,7 +465,7 @@ impl Inner {
             Ok((conn, send, recv))
         };
         let result = tokio::time::timeout(DIAL_TIMEOUT, attempt).await;
-        self.tables().dialling.remove(&peer);
+        self.tables.lock().dialling.remove(&peer);
         match result.unwrap_or(Err(DialError::TimedOut)) {
             Ok((conn, send, recv)) => self.run_link(conn, send, recv, false).await,
             Err(why) => self.emit(NetEvent::LinkDown { link: None, peer, reason: why.to_string() }).await,

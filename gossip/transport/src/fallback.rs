@@ -12,10 +12,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
+use parking_lot::Mutex;
 
 use crate::congestion;
 use crate::conn::Conn;
@@ -116,12 +116,8 @@ impl Fallback {
 pub(crate) struct Fallbacks(Mutex<HashMap<NodeId, Fallback>>);
 
 impl Fallbacks {
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Fallback>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn set_locations(&self, locations: &BTreeMap<NodeId, PeerLocation>) {
-        let mut peers = self.lock();
+        let mut peers = self.0.lock();
         peers.retain(|node, _| locations.contains_key(node));
         for (node, location) in locations {
             peers.entry(*node).or_insert_with(|| Fallback::new(*location)).location = *location;
@@ -130,17 +126,17 @@ impl Fallbacks {
 
     /// Records authentic traffic from `node`, which may be an empty packet. True if it came through the tunnel.
     pub(crate) fn record_received(&self, node: NodeId, from: SocketAddr, is_empty: bool) -> bool {
-        self.lock().get_mut(&node).is_some_and(|peer| peer.record_received(from, is_empty))
+        self.0.lock().get_mut(&node).is_some_and(|peer| peer.record_received(from, is_empty))
     }
 
     /// The address at which a dial may try the tunnel.
     pub(crate) fn dial_address(&self, node: NodeId) -> Option<SocketAddr> {
-        self.lock().get(&node)?.usable_address()
+        self.0.lock().get(&node)?.usable_address()
     }
 
     /// True if only the tunnel is known to reach the node.
     pub(crate) fn is_in_use(&self, node: NodeId) -> bool {
-        self.lock().get(&node).is_some_and(|peer| peer.is_in_use)
+        self.0.lock().get(&node).is_some_and(|peer| peer.is_in_use)
     }
 
     /// Returns the nodes whose agents have stopped, given a refusal from `at` and the nodes with that direct address.
@@ -148,7 +144,7 @@ impl Fallbacks {
     /// Only the path in use counts. Another machine at this site may have the private address of a peer, and the
     /// firewall of release 0.4.0 refuses the port inside the tunnel.
     pub(crate) fn attribute_refusal(&self, at: SocketAddr, mut direct: Vec<NodeId>) -> Vec<NodeId> {
-        for (node, peer) in self.lock().iter().filter(|(_, peer)| peer.is_in_use) {
+        for (node, peer) in self.0.lock().iter().filter(|(_, peer)| peer.is_in_use) {
             direct.retain(|other| other != node);
             if peer.location.pool_address == Some(at) {
                 direct.push(*node);
@@ -175,7 +171,7 @@ impl Net {
 impl Inner {
     /// Sends a sealed packet to the address `direct`, and through the tunnel too if that is needed.
     pub(crate) fn send_sealed(&self, to: NodeId, direct: SocketAddr, datagram: Vec<u8>) {
-        let extras = self.book.fallbacks.lock().get_mut(&to).and_then(Fallback::record_sent);
+        let extras = self.book.fallbacks.0.lock().get_mut(&to).and_then(Fallback::record_sent);
         let Some(extras) = extras else { return self.socket.send_packet(direct, datagram) };
         self.socket.send_packet(direct, datagram.clone());
         // The request precedes the copy, so that the answer to this packet is copied too.
@@ -189,7 +185,7 @@ impl Inner {
     }
 
     fn send_empty(&self, to: NodeId, address: SocketAddr) {
-        let sealed = self.packets.sealer().seal(to, &[]);
+        let sealed = self.packets.sealer.lock().seal(to, &[]);
         match sealed {
             Ok(datagram) => self.socket.send_packet(address, datagram),
             Err(why) => tracing::debug!(%to, %why, "an empty packet was not sent"),
@@ -198,7 +194,7 @@ impl Inner {
 
     /// Makes a connection that carries requests yield to other traffic, if its peer is at another site.
     pub(crate) fn yield_if_apart(&self, conn: &Conn) {
-        let is_apart = self.book.fallbacks.lock().get(&conn.peer).is_some_and(|peer| peer.location.is_apart);
+        let is_apart = self.book.fallbacks.0.lock().get(&conn.peer).is_some_and(|peer| peer.location.is_apart);
         if is_apart {
             congestion::yield_to_other_traffic(&conn.quinn);
         }

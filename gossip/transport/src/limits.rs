@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
@@ -76,7 +77,7 @@ impl HostRateLimiter {
     }
 
     pub(crate) fn pass(&self, host: Host, now: Instant) -> bool {
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.buckets.lock();
         if buckets.len() >= MAX_HOSTS && !buckets.contains_key(&host) {
             buckets.clear();
         }
@@ -85,7 +86,7 @@ impl HostRateLimiter {
 
     /// Returns the token that a call of [`Self::pass`] took.
     pub(crate) fn refund(&self, host: Host) {
-        if let Some(bucket) = self.buckets.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&host) {
+        if let Some(bucket) = self.buckets.lock().get_mut(&host) {
             bucket.left = (bucket.left + 1).min(self.rate.burst);
         }
     }
@@ -124,7 +125,7 @@ impl ConcurrencyLimit {
     }
 
     fn own(&self, host: Host) -> Arc<Semaphore> {
-        let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = self.own.lock();
         own.retain(|_, limit| limit.strong_count() > 0);
         let limit = own.entry(host).or_default();
         limit.upgrade().unwrap_or_else(|| {
@@ -178,7 +179,7 @@ impl Limiter {
 
     /// Returns `None` if this call exceeds the rate, or else the number of calls suppressed since the last allowed one.
     pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.0.take(self.rate, now) {
             Some(std::mem::take(&mut state.1))
         } else {
@@ -251,7 +252,7 @@ mod tests {
         for one in waiting {
             assert!(one.await.is_some());
         }
-        assert!(limit.take(host("192.0.2.2")).is_some() && limit.own.lock().unwrap().len() == 1);
+        assert!(limit.take(host("192.0.2.2")).is_some() && limit.own.lock().len() == 1);
     }
 
     #[test]

@@ -2,11 +2,12 @@
 //! queue are reported as credit.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_gossip::contract::{FrameClass, LinkId};
 use dunlin_gossip::limits::{MAX_FRAME, MAX_LINK_QUEUE};
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{Notify, mpsc};
 
@@ -91,25 +92,21 @@ impl Link {
         Self { id, conn, queue: Mutex::default(), filled: Notify::new(), ended: Notify::new() }
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn send(&self, frame: Arc<[u8]>, class: FrameClass) {
         if frame.len() > MAX_FRAME {
             tracing::error!(
                 size = frame.len(),
                 "a frame larger than {MAX_FRAME} bytes was given to a link and dropped"
             );
-            self.queue().owed += frame.len() as u64;
+            self.queue.lock().owed += frame.len() as u64;
         } else {
-            self.queue().push(frame, class);
+            self.queue.lock().push(frame, class);
         }
         self.filled.notify_one();
     }
 
     pub(crate) fn end(&self, reason: &str) {
-        self.queue().ending.get_or_insert_with(|| reason.to_owned());
+        self.queue.lock().ending.get_or_insert_with(|| reason.to_owned());
         // The writer may be stuck in a write, which the second notification interrupts.
         self.filled.notify_one();
         self.ended.notify_one();
@@ -117,13 +114,13 @@ impl Link {
 
     /// Bytes that were not written yet.
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.queue().bytes
+        self.queue.lock().bytes
     }
 
     async fn next(&self) -> Next {
         loop {
             {
-                let mut queue = self.queue();
+                let mut queue = self.queue.lock();
                 if let Some(reason) = queue.ending.clone() {
                     return Next::End(reason);
                 }
@@ -143,7 +140,7 @@ impl Link {
             reason = self.read(recv, events) => reason,
             () = self.ended.notified() => None,
         };
-        let ending = self.queue().ending.take();
+        let ending = self.queue.lock().ending.take();
         let cause = || self.conn.quinn.close_reason().as_ref().map(explain);
         let reason = ending.or(reason).or_else(cause).unwrap_or_else(|| "the peer hung up".into());
         self.conn.unlink(&reason);

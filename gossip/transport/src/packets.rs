@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc};
 
 use crate::beacon::Beacons;
@@ -54,7 +55,7 @@ struct UnknownSenders(Mutex<HashMap<SocketAddr, (Instant, Instant)>>);
 impl UnknownSenders {
     /// Records a rejection. True if the rejections have lasted too long to be transient.
     fn record(&self, from: SocketAddr, now: Instant) -> bool {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.0.lock();
         times.retain(|_, (_, last)| now.saturating_duration_since(*last) < ADDRESS_TTL);
         if times.len() >= MAX_UNKNOWN && !times.contains_key(&from) {
             return true;
@@ -72,7 +73,7 @@ struct WrongSealSenders(Mutex<HashMap<SocketAddr, Instant>>);
 impl WrongSealSenders {
     /// Records a packet. True if its sender has sent none for a long time.
     fn record(&self, from: SocketAddr, now: Instant) -> bool {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.0.lock();
         // Clearing the map costs one more report per sender. Expiring single entries would slow down every packet.
         if times.len() >= MAX_UNKNOWN {
             times.clear();
@@ -138,7 +139,7 @@ pub(crate) struct Counters {
 /// The receiver of sealed packets and ICMP refusals.
 #[derive(Debug)]
 pub(crate) struct Packets {
-    sealer: Mutex<Sealer>,
+    pub(crate) sealer: Mutex<Sealer>,
     pub(crate) beacons: Beacons,
     beacon_limit: Limiter,
     pub(crate) dial_back: AwaitedDialBack,
@@ -166,10 +167,6 @@ impl Packets {
         }
     }
 
-    pub(crate) fn sealer(&self) -> MutexGuard<'_, Sealer> {
-        self.sealer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn refusals(&self) -> broadcast::Receiver<SocketAddr> {
         self.refusals.subscribe()
     }
@@ -189,7 +186,7 @@ impl PacketHandler for Packets {
             }
             return;
         }
-        let opened = self.sealer().open(bytes);
+        let opened = self.sealer.lock().open(bytes);
         match opened {
             Ok(opened) => {
                 self.counters.received.fetch_add(1, Ordering::Relaxed);

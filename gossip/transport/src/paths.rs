@@ -55,7 +55,7 @@ impl Net {
     /// The current QUIC statistics.
     #[must_use]
     pub fn quic_stats(&self) -> QuicStats {
-        let tables = self.inner.tables();
+        let tables = self.inner.tables.lock();
         let mut paths = tables.closed;
         tables.connections.values().for_each(|conn| paths.count(&conn.quinn));
         let links: Vec<Arc<Link>> = tables.links.values().map(Arc::clone).collect();

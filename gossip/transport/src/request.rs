@@ -76,7 +76,7 @@ impl Inner {
             Window::Small => (&self.request_client, MAX_STREAMS),
             Window::Large => (&self.client, MAX_TRANSFERS),
         };
-        let connections = Arc::clone(self.tables().request_connections.entry((peer, window)).or_default());
+        let connections = Arc::clone(self.tables.lock().request_connections.entry((peer, window)).or_default());
         // Concurrent requests wait for a connection that is being opened, instead of opening one each.
         let mut connections = connections.lock().await;
         connections.retain(|conn| conn.strong_count() > 0);

@@ -12,10 +12,11 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
@@ -111,7 +112,7 @@ impl Socket {
         match self.transmit(&transmit(self.map_address(to), &bytes), &self.sealed) {
             Ok(()) => {}
             Err(_would_block) => {
-                let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut outbox = self.outbox.lock();
                 if outbox.len() < MAX_OUTBOX {
                     outbox.push_back((to, bytes));
                     self.filled.notify_one();
@@ -184,7 +185,7 @@ impl Socket {
         loop {
             self.filled.notified().await;
             loop {
-                let first = self.outbox.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+                let first = self.outbox.lock().pop_front();
                 let Some((to, bytes)) = first else { break };
                 let datagram = transmit(self.map_address(to), &bytes);
                 loop {

@@ -9,11 +9,12 @@
 //! without a certificate.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
+use parking_lot::RwLock;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{IdleTimeout, TransportConfig, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -273,12 +274,12 @@ impl CertResolver {
 
     pub(crate) fn change(&self, keys: &NodeKeys, credentials: &Credentials) -> Result<(), NetError> {
         let pair = Pair::new(keys, credentials)?;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = pair;
+        *self.0.write() = pair;
         Ok(())
     }
 
     fn pair(&self) -> Pair {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -9,7 +9,6 @@ use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_core::Node;
@@ -26,6 +25,7 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
 use dunlin_host::clock;
 use dunlin_transport::{Net, NetConfig};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::api::Api;
@@ -101,7 +101,7 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
 /// Logs a broken invariant. The refused step is tried again and again, so each is logged only once.
 fn log_violation(violation: Violation) {
     static LOGGED: Mutex<Vec<Violation>> = Mutex::new(Vec::new());
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.lock();
     if !logged.contains(&violation) {
         logged.push(violation);
         tracing::error!("refuses a step; {violation}");

@@ -13,11 +13,12 @@ mod blame;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use blame::{Blame, STUCK_AFTER, Sample};
+use parking_lot::Mutex;
 
 /// Interval between two polls.
 const POLL: Duration = Duration::from_millis(500);
@@ -74,7 +75,7 @@ impl Pulse {
     /// Starts a turn. The turn lasts until the returned guard is dropped.
     pub(crate) fn start_turn(&self, what: &'static str, waiting: [usize; 2]) -> TurnGuard<'_> {
         {
-            let mut turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turn = self.turn.lock();
             *turn = Turn { number: turn.number.wrapping_add(1), at_work: Some(what), waiting };
         }
         #[cfg(debug_assertions)]
@@ -89,7 +90,7 @@ impl Pulse {
         let mut running: Option<(u64, Blame)> = None;
         loop {
             thread::park_timeout(POLL);
-            let turn = *self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            let turn = *self.turn.lock();
             let Some(what) = turn.at_work else { continue };
             let sample = Sample::take(loop_thread);
             match &mut running {
@@ -112,7 +113,7 @@ pub(crate) struct TurnGuard<'a>(&'a Pulse);
 impl Drop for TurnGuard<'_> {
     /// Ends the turn, even after a panic over a record. The watchdog does not time the code that follows.
     fn drop(&mut self) {
-        self.0.turn.lock().unwrap_or_else(PoisonError::into_inner).at_work = None;
+        self.0.turn.lock().at_work = None;
     }
 }
 
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn turn_ends_when_its_guard_is_dropped() {
         let pulse = Pulse::default();
-        let at_work = || pulse.turn.lock().unwrap().at_work;
+        let at_work = || pulse.turn.lock().at_work;
         let leave = || {
             let _turn = pulse.start_turn("a driver", [0, 0]);
             at_work()

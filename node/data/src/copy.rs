@@ -23,8 +23,8 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apply::Applier;
 use deletions::{Deletions, Position};
@@ -34,6 +34,7 @@ use dunlin_gossip::model::{Receipt, VolumeName};
 use journal::{JournalReader, JournalWriter, Record};
 use ledger::Ledger;
 pub use ledger::{CopiedRoot, Cut, Member};
+use parking_lot::{Mutex, MutexGuard};
 pub use points::PinnedPoint;
 use receive::Receiver;
 use reservations::Reservation;
@@ -117,11 +118,6 @@ pub struct GroupCopy {
     pins: Arc<()>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // After a panic, the disk and the values are as after an error.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl GroupCopy {
     /// Opens the copy in a folder, which need not exist yet.
     ///
@@ -171,19 +167,19 @@ impl GroupCopy {
     /// The last whole cut.
     #[must_use]
     pub fn cut(&self) -> Option<Cut> {
-        lock(&self.ledger).cut.clone()
+        self.ledger.lock().cut.clone()
     }
 
     /// Why the last stream has sent no writes between its cuts, if its group should get them.
     #[must_use]
     pub fn tail_obstacle(&self) -> Option<String> {
-        lock(&self.tail_obstacle).clone()
+        self.tail_obstacle.lock().clone()
     }
 
     /// The containers that the last stream has lately frozen, with the reason.
     #[must_use]
     pub fn freeze_cause(&self) -> Option<String> {
-        lock(&self.freeze_cause).clone()
+        self.freeze_cause.lock().clone()
     }
 
     /// The roots of the last cut that have these names.
@@ -201,7 +197,7 @@ impl GroupCopy {
     /// True if it has staging folders, with or without a whole cut.
     #[must_use]
     pub fn has_copy(&self) -> bool {
-        !lock(&self.ledger).stagings.is_empty()
+        !self.ledger.lock().stagings.is_empty()
     }
 
     /// Takes the cuts of a [`Sender`](crate::Sender), or a point from a history, and deletes the copies of other
@@ -233,12 +229,12 @@ impl GroupCopy {
         seal: impl FnOnce(&Cut) -> Result<(), CopyError>,
     ) -> Result<(), CopyError> {
         // An earlier stream ends as soon as its thread notices that.
-        let _stream = lock(&self.stream);
+        let _stream = self.stream.lock();
         let result = std::thread::scope(|scope| {
             self.release_cuts(context)?;
             if let Some(kind) = last_point {
                 self.save_replaced(kind, context)?;
-                lock(&self.deletions).forget()?;
+                self.deletions.lock().forget()?;
             }
             Receiver::new(self, context, &mut channel, roots, last_point.is_some())?.run(scope)?;
             seal(&self.settle()?)
@@ -260,7 +256,7 @@ impl GroupCopy {
     /// The time of the last writes that a stream has brought since this was opened.
     #[must_use]
     pub fn receipt(&self) -> Option<Receipt> {
-        *lock(&self.receipt)
+        *self.receipt.lock()
     }
 
     /// Waits for the stream to end, and makes the last cut ready to be installed.
@@ -268,11 +264,11 @@ impl GroupCopy {
     /// # Errors
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
-        let _stream = lock(&self.stream);
+        let _stream = self.stream.lock();
         if let Err(error) = self.save_before_deletion().or_else(|error| self.skip_point(error)) {
             // This copy may be the only one left, so a broken history must not keep it from use.
             tracing::warn!(folder = ?self.folder, %error, "applies cuts without the point from before them");
-            lock(&self.deletions).forget()?;
+            self.deletions.lock().forget()?;
         }
         self.settle()
     }
@@ -288,9 +284,9 @@ impl GroupCopy {
     /// # Errors
     /// The state cannot be written.
     pub fn end_cut(&self) -> Result<(), CopyError> {
-        let _stream = lock(&self.stream);
+        let _stream = self.stream.lock();
         let _files = self.take_files();
-        let mut stagings = lock(&self.ledger).stagings.clone();
+        let mut stagings = self.ledger.lock().stagings.clone();
         stagings.retain(|staging| staging.try_exists().unwrap_or(true));
         self.forget_cut(stagings)
     }
@@ -300,9 +296,9 @@ impl GroupCopy {
     /// # Errors
     /// A stream is using it, or a file cannot be written.
     pub fn clear(&self) -> Result<(), CopyError> {
-        let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
+        let _stream = self.stream.try_lock().ok_or(CopyError::Busy)?;
         let _files = self.take_files();
-        let stagings = lock(&self.ledger).stagings.clone();
+        let stagings = self.ledger.lock().stagings.clone();
         // The cut goes first, so that a crash leaves no half-deleted files that pass for a whole copy.
         self.forget_cut(stagings.clone())?;
         stagings.iter().try_for_each(|path| staging::discard(path))?;
@@ -314,7 +310,7 @@ impl GroupCopy {
     /// # Errors
     /// A stream is using the copy, or a file cannot be deleted.
     pub fn clear_base_if_full(&self) -> Result<(), CopyError> {
-        let Ledger { stagings, cut, .. } = lock(&self.ledger).clone();
+        let Ledger { stagings, cut, .. } = self.ledger.lock().clone();
         let room = stagings.iter().try_for_each(|staging| Staging::open(staging)?.check_room(0));
         if cut.is_none() && matches!(room, Err(CopyError::NoRoom(_))) { self.clear() } else { Ok(()) }
     }
@@ -325,9 +321,9 @@ impl GroupCopy {
     /// # Errors
     /// A stream is using the copy, or the data cannot be renamed.
     pub fn absorb(&self, data: &Path, staging: &Path) -> Result<(), CopyError> {
-        let _stream = self.stream.try_lock().map_err(|_| CopyError::Busy)?;
+        let _stream = self.stream.try_lock().ok_or(CopyError::Busy)?;
         let _files = self.take_files();
-        let mut ledger = lock(&self.ledger).clone();
+        let mut ledger = self.ledger.lock().clone();
         if ledger.cut.iter().flat_map(|cut| &cut.members).any(|member| member.root.staging == staging) {
             return Err(CopyError::Occupied(staging.to_owned()));
         }
@@ -345,7 +341,7 @@ impl GroupCopy {
     /// Locks the files. An hourly point that is being saved gives way, so that a promotion need not wait for it.
     fn take_files(&self) -> MutexGuard<'_, Files> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let files = lock(&self.files);
+        let files = self.files.lock();
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         files
     }
@@ -371,7 +367,7 @@ impl GroupCopy {
     /// Makes the copy ready for a stream of these roots, and returns the empty journal.
     fn prepare(&self, roots: &[CopiedRoot]) -> Result<JournalWriter, CopyError> {
         let mut files = self.take_files();
-        let before = lock(&self.ledger).stagings.clone();
+        let before = self.ledger.lock().stagings.clone();
         if self.cut().is_some_and(|cut| cut.check_present().is_err()) {
             self.forget_cut(before.clone())?;
         }
@@ -379,7 +375,7 @@ impl GroupCopy {
         let wanted: Vec<PathBuf> = roots.iter().map(|root| root.staging.clone()).collect();
         let unwanted: Vec<PathBuf> = before.into_iter().filter(|staging| !wanted.contains(staging)).collect();
         self.rename_stagings(&unwanted, &wanted)?;
-        let mut ledger = lock(&self.ledger).clone();
+        let mut ledger = self.ledger.lock().clone();
         if let Some(cut) = &mut ledger.cut {
             cut.members.retain(|member| wanted.contains(&member.root.staging));
         }
@@ -400,7 +396,7 @@ impl GroupCopy {
 
         for from in old {
             let Some(to) = new.iter().find(|to| to.file_name() == from.file_name()) else { continue };
-            let mut ledger = lock(&self.ledger).clone();
+            let mut ledger = self.ledger.lock().clone();
             ledger.stagings.retain(|other| other != to);
             ledger.stagings.push(to.clone());
             self.replace_ledger(ledger)?;
@@ -412,7 +408,7 @@ impl GroupCopy {
             {
                 return Err(error).at(from);
             }
-            lock(&self.ledger).follow_renames();
+            self.ledger.lock().follow_renames();
             empty.sync()?;
         }
         Ok(())
@@ -420,9 +416,9 @@ impl GroupCopy {
 
     /// Applies the cuts that wait in the journal. It stops at a cut that has to become a point first.
     fn catch_up(&self, files: &mut Files) -> Result<Option<DuePoint>, CopyError> {
-        let mut deletions = lock(&self.deletions);
-        let ledger = lock(&self.ledger).clone();
-        let reserved = lock(&self.reservations).front().and_then(|first| first.shorten(&ledger));
+        let mut deletions = self.deletions.lock();
+        let ledger = self.ledger.lock().clone();
+        let reserved = self.reservations.lock().front().and_then(|first| first.shorten(&ledger));
         let reachable = reserved.as_ref().unwrap_or(&ledger);
         let mut end = reachable.unapplied.end;
         let mut unsaved = reserved.is_some().then_some(DuePoint::Reserved);
@@ -458,9 +454,9 @@ impl GroupCopy {
                 Record::Barrier => {
                     files.sync(&ledger.stagings)?;
                     self.write_state(&Ledger { unapplied: journal.offset..ledger.unapplied.end, ..ledger.clone() })?;
-                    lock(&self.ledger).unapplied.start = journal.offset;
+                    self.ledger.lock().unapplied.start = journal.offset;
                 }
-                Record::Commit(_) => lock(&self.ledger).unapplied.start = journal.offset,
+                Record::Commit(_) => self.ledger.lock().unapplied.start = journal.offset,
             }
         }
         files.is_replay = false;
@@ -473,19 +469,19 @@ impl GroupCopy {
         if self.catch_up(files)?.is_some() {
             return Err(CopyError::Busy);
         }
-        let ledger = lock(&self.ledger).clone();
+        let ledger = self.ledger.lock().clone();
         WholeState.check(ledger.unapplied.is_empty(), "the files have each cut of a journal that is emptied")?;
         files.sync(&ledger.stagings)?;
         let epoch = ledger.epoch + 1;
         self.replace_ledger(Ledger { epoch, unapplied: 0..0, ..ledger })?;
-        lock(&self.deletions).on_applied(&lock(&self.ledger));
+        self.deletions.lock().on_applied(&self.ledger.lock());
         JournalWriter::create(&self.folder.join(JOURNAL), epoch)
     }
 
     /// Frees the room of changes that have not become a cut. Only the stream's thread may call it.
     fn drop_uncommitted(&self) -> Result<(), CopyError> {
         let path = self.folder.join(JOURNAL);
-        let end = lock(&self.ledger).unapplied.end;
+        let end = self.ledger.lock().unapplied.end;
         if fs::metadata(&path).is_ok_and(|journal| journal.len() > end) {
             fs::File::options().write(true).open(&path).and_then(|journal| journal.set_len(end)).at(&path)?;
         }
@@ -493,16 +489,16 @@ impl GroupCopy {
     }
 
     fn forget_cut(&self, stagings: Vec<PathBuf>) -> Result<(), CopyError> {
-        let epoch = lock(&self.ledger).epoch + 1;
+        let epoch = self.ledger.lock().epoch + 1;
         self.replace_ledger(Ledger { stagings, epoch, ..Ledger::default() })?;
-        lock(&self.reservations).clear();
-        lock(&self.deletions).forget()?;
+        self.reservations.lock().clear();
+        self.deletions.lock().forget()?;
         ignore_missing(fs::remove_file(self.folder.join(JOURNAL))).at(&self.folder)
     }
 
     fn replace_ledger(&self, ledger: Ledger) -> Result<(), CopyError> {
         self.write_state(&ledger)?;
-        *lock(&self.ledger) = ledger;
+        *self.ledger.lock() = ledger;
         Ok(())
     }
 

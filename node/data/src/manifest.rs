@@ -11,13 +11,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ChangedFiles, CutId, MovedData, Overrun, Receipt, VolumeName};
 use dunlin_gossip::wire::codec;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
@@ -96,7 +96,7 @@ impl ManifestLog {
     ) -> io::Result<Self> {
         // The thread of a stream that has ended may still be writing the same file.
         static CREATING: Mutex<()> = Mutex::new(());
-        let _alone = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = CREATING.lock();
 
         let Manifest { path, receiver, roots } = manifest.clone();
         DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;

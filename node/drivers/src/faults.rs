@@ -3,11 +3,12 @@
 //! [`FaultList`] has the rules. The agent publishes the result, and `dunlin problems` shows it on every node.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dunlin_core::faults::FaultList;
 use dunlin_gossip::model::{AgentFault, FaultKind};
 use dunlin_host::clock;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::container::engine::{ContainerInfo, Engine, State};
@@ -20,20 +21,15 @@ pub struct Faults {
 }
 
 impl Faults {
-    fn lock(&self) -> MutexGuard<'_, FaultList> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change(&self, change: impl FnOnce(&mut FaultList) -> bool) {
-        if change(&mut self.lock()) {
+        if change(&mut self.list.lock()) {
             self.changed.notify_one();
         }
     }
 
     /// Continues with the faults of the previous agent. Each ends after ten minutes, unless it is raised again.
     pub fn resume(&self, published: Vec<AgentFault>) {
-        self.lock().resume(published, clock::now());
+        self.list.lock().resume(published, clock::now());
     }
 
     /// Reports that a fault is present. It stays until it is cleared; only a duplicate node expires by itself.
@@ -69,13 +65,13 @@ impl Faults {
 
     /// The subjects of all faults of a kind, even of those that have just begun.
     pub(crate) fn list_subjects(&self, kind: FaultKind) -> Vec<String> {
-        self.lock().list_subjects(kind)
+        self.list.lock().list_subjects(kind)
     }
 
     /// The faults that have lasted long enough to be published.
     #[must_use]
     pub fn list_lasting(&self) -> Vec<AgentFault> {
-        self.lock().list_lasting(clock::now())
+        self.list.lock().list_lasting(clock::now())
     }
 
     /// Waits until a fault is raised or cleared. Only one task may wait.

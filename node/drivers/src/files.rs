@@ -9,12 +9,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::AllocId;
+use parking_lot::Mutex;
 
 use crate::keeper::record::{self, KeepSpec, SPEC};
 
@@ -48,10 +49,6 @@ impl AllocDirs {
         let data = fs::metadata(data_dir)?;
         let data = format!("{}:{}", data.dev(), data.ino());
         Ok(Self { root, data, cluster: cluster.to_string(), node: node.to_string(), changing: Arc::default() })
-    }
-
-    fn lock_changes(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Identifies the data directory by device and inode. Paths are not unique among agents in containers.
@@ -127,7 +124,7 @@ impl AllocDirs {
 
     /// Creates an attempt's directory, and removes those of earlier attempts with their secrets.
     pub(crate) fn make(&self, alloc: AllocId, attempt: u32) -> io::Result<PathBuf> {
-        let _lock = self.lock_changes();
+        let _lock = self.changing.lock();
         self.make_attempt(alloc, attempt)
     }
 
@@ -148,7 +145,7 @@ impl AllocDirs {
         }
         ignore_missing(fs::remove_dir_all(self.work(alloc)))?;
         // Lock only now: removing a process's files may take minutes.
-        let _lock = self.lock_changes();
+        let _lock = self.changing.lock();
         self.prune(KEPT_LOGS)
     }
 

@@ -34,7 +34,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -63,6 +63,7 @@ pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint, Transfer};
 pub use keeper::memory::release_free_heap;
 use keeper::mounts;
 pub use logs::LogQuery;
+use parking_lot::Mutex;
 pub use ports::PublishOn;
 pub use ports::{Publisher, listen_address};
 use process::ProcessDriver;
@@ -244,7 +245,7 @@ impl Drivers {
                 self.shared.dispatch(alloc, TaskCommand::Resume { attempt, until });
             }
             DriverCommand::Clear { alloc } => {
-                let ended = self.shared.table().clear(alloc);
+                let ended = self.shared.table.lock().clear(alloc);
                 if let Some(ended) = ended {
                     self.shared.dispatch(ended, TaskCommand::Forget);
                 }
@@ -316,7 +317,7 @@ impl Drivers {
     /// # Errors
     /// The allocation is a container, and the engine that has its output does not answer.
     pub fn check_logs(&self, alloc: AllocId) -> Result<(), HostFault> {
-        let is_container = self.shared.table().kind(alloc) == Some(DriverKind::Docker);
+        let is_container = self.shared.table.lock().kind(alloc) == Some(DriverKind::Docker);
         if is_container && self.shared.engine.client().is_err() { Err(HostFault::EngineDown) } else { Ok(()) }
     }
 
@@ -334,11 +335,11 @@ impl Drivers {
             if is_open.wait_for(|is_open| *is_open).await.is_err() {
                 return;
             }
-            let kind = drivers.upgrade().and_then(|shared| shared.table().kind(alloc));
+            let kind = drivers.upgrade().and_then(|shared| shared.table.lock().kind(alloc));
             let sink = logs::Sink::new(query, to);
             let _is_done = match kind {
                 Some(DriverKind::Docker) => {
-                    let may_run = move || drivers.upgrade().is_some_and(|shared| !shared.table().has_ended(alloc));
+                    let may_run = move || drivers.upgrade().is_some_and(|shared| !shared.table.lock().has_ended(alloc));
                     container::task::send(&engine, alloc, may_run, sink).await
                 }
                 Some(DriverKind::Exec) | None => logs::send(dirs, alloc, sink).await,
@@ -410,15 +411,10 @@ async fn find_processes(exec: Arc<ProcessDriver>, until: tokio::time::Instant) -
 /// Returns a callback that removes a task from the table, unless a command is queued for it.
 fn retire(shared: &Arc<Shared>) -> impl Fn(AllocId, &mpsc::UnboundedReceiver<TaskCommand>) -> bool + Send + use<> {
     let shared = Arc::downgrade(shared);
-    move |alloc, commands| shared.upgrade().is_none_or(|shared| shared.table().retire(alloc, commands))
+    move |alloc, commands| shared.upgrade().is_none_or(|shared| shared.table.lock().retire(alloc, commands))
 }
 
 impl Shared {
-    fn table(&self) -> MutexGuard<'_, TaskTable> {
-        // A poisoned lock is safe to use: the table is consistent between any two statements.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn kinds(&self) -> Vec<DriverKind> {
         let docker = self.is_engine_up.load(Ordering::Relaxed).then_some(DriverKind::Docker);
         [DriverKind::Exec].into_iter().chain(docker).collect()
@@ -436,11 +432,11 @@ impl Shared {
         let mut tasks = Vec::new();
         for AdoptedProcess { runner, alloc, attempt, exit } in processes {
             adopted.push(Adopted { alloc, attempt, instance: None, network_address: None, exit });
-            runners.push((runner, self.table().register(alloc, DriverKind::Exec)));
+            runners.push((runner, self.table.lock().register(alloc, DriverKind::Exec)));
         }
         let taken = futures_util::stream::iter(containers).map(|found| self.container(found.alloc).adopt(found, until));
         for (task, found) in taken.buffer_unordered(MAX_ADOPTING).collect::<Vec<_>>().await {
-            tasks.push((task, self.table().register(found.alloc, DriverKind::Docker)));
+            tasks.push((task, self.table.lock().register(found.alloc, DriverKind::Docker)));
             adopted.push(found);
         }
         adopted.sort_by_key(|adopted| adopted.alloc);
@@ -451,7 +447,7 @@ impl Shared {
         for (task, inbox) in tasks {
             self.runtime.spawn(task.run(inbox, retire(self)));
         }
-        let new = self.table().open();
+        let new = self.table.lock().open();
         self.is_open.send_replace(true);
         for task in new {
             self.spawn_task(task);
@@ -471,7 +467,7 @@ impl Shared {
         self.engine.review_faults(&found).await;
         self.engine.remove_revived(&found).await;
         let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
-            let known = self.table().kind(found.alloc) == Some(DriverKind::Docker);
+            let known = self.table.lock().kind(found.alloc) == Some(DriverKind::Docker);
             if !known && self.engine.stop_and_remove(&found).await {
                 tracing::warn!(alloc = %found.alloc, "stopped and removed an unclaimed container");
             }
@@ -489,7 +485,7 @@ impl Shared {
     }
 
     fn dispatch(self: &Arc<Self>, alloc: AllocId, command: TaskCommand) {
-        let new = self.table().dispatch(alloc, command);
+        let new = self.table.lock().dispatch(alloc, command);
         if let Some(task) = new {
             self.spawn_task(task);
         }
@@ -513,7 +509,7 @@ impl Shared {
         mut target: probe::Target,
         time_limit: Duration,
     ) -> ProbeOutcome {
-        let kind = self.table().kind(alloc);
+        let kind = self.table.lock().kind(alloc);
         if let (Probe::Command(argv), Some(DriverKind::Docker)) = (probe, kind) {
             return match self.engine.check_inside(alloc, argv, time_limit).await {
                 Ok(()) => ProbeOutcome::Passed,
@@ -524,7 +520,7 @@ impl Shared {
             };
         }
 
-        let was_late = self.late_probes.lock().unwrap_or_else(PoisonError::into_inner).remove(&alloc);
+        let was_late = self.late_probes.lock().remove(&alloc);
         let needs_turn = matches!(probe, Probe::Command(_)) && !was_late;
         let tried = tokio::time::timeout(time_limit.saturating_add(PROBE_MARGIN), async {
             let _turn = if needs_turn { Some(self.probes.acquire().await) } else { None };
@@ -547,8 +543,8 @@ impl Shared {
 
         // A probe times out by itself. So this one began late and has not had its time, which is not the workload's
         // fault. A failure would restart healthy replicas on an overloaded host.
-        let mut late_probes = self.late_probes.lock().unwrap_or_else(PoisonError::into_inner);
-        late_probes.retain(|other| self.table().kind(*other).is_some());
+        let mut late_probes = self.late_probes.lock();
+        late_probes.retain(|other| self.table.lock().kind(*other).is_some());
         late_probes.insert(alloc);
         ProbeOutcome::Unknown
     }

@@ -14,7 +14,7 @@ mod pool;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::StartSpec;
@@ -22,6 +22,7 @@ use dunlin_dns::{ClientUpstreams, covers};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName, Workload};
 use dunlin_network::NetworkMap;
+use parking_lot::Mutex;
 use pool::PoolServers;
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::timeout;
@@ -149,27 +150,22 @@ impl Resolvers {
         &self.clients
     }
 
-    fn found(&self) -> MutexGuard<'_, Found> {
-        // Each field is valid on its own, so a poisoned lock is harmless.
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the address at which this node serves containers on port 53.
     pub fn set_container_server(&self, address: IpAddr) {
-        self.found().here = Some(address);
+        self.found.lock().here = Some(address);
         // Containers that an earlier agent started may have another address in their files.
         self.elsewhere.send_modify(|_| {});
     }
 
     /// Sets the address at which this node serves processes on port 53. They can have their own `resolv.conf`.
     pub fn set_process_server(&self, address: IpAddr) {
-        self.found().for_processes = Some(address);
+        self.found.lock().for_processes = Some(address);
     }
 
     /// Sets the engine's defaults, and the address at which containers on the host's network get its resolvers.
     pub fn set_engine(&self, engine: EngineDns, for_host_network: Option<IpAddr>) {
         self.clients.add_search_domains(&engine.search);
-        let mut found = self.found();
+        let mut found = self.found.lock();
         found.engine = engine;
         found.for_host_network = for_host_network;
         drop(found);
@@ -178,7 +174,7 @@ impl Resolvers {
 
     /// The engine's defaults.
     pub fn engine(&self) -> EngineDns {
-        self.found().engine.clone()
+        self.found.lock().engine.clone()
     }
 
     /// Sets or clears the address of another node's server on port 53.
@@ -188,12 +184,12 @@ impl Resolvers {
 
     /// The addresses of other nodes that answered a probe on port 53.
     pub fn answering(&self) -> BTreeSet<IpAddr> {
-        self.found().answering.clone()
+        self.found.lock().answering.clone()
     }
 
     /// Records which addresses of other nodes have answered the last probe.
     pub fn set_answering(&self, addresses: BTreeSet<IpAddr>) {
-        self.found().answering = addresses;
+        self.found.lock().answering = addresses;
     }
 
     /// Returns a receiver that fires whenever running workloads need other name servers, and once at the start.
@@ -230,25 +226,25 @@ impl Resolvers {
     }
 
     fn serves_workloads(&self) -> bool {
-        let found = self.found();
+        let found = self.found.lock();
         found.here.or(found.for_processes).is_some()
     }
 
     /// True if this node's server has a socket at exactly this address.
     pub(crate) fn listens_at(&self, at: SocketAddr) -> bool {
-        self.found().listens.contains(&at)
+        self.found.lock().listens.contains(&at)
     }
 
     /// Records this node's listen addresses, and checks whether the host's `resolv.conf` (`text`) points to one of
     /// them.
     pub fn read_host(&self, listens: &[SocketAddr], text: &str) {
-        self.found().listens = listens.to_vec();
+        self.found.lock().listens = listens.to_vec();
         self.update_host(text, false);
     }
 
     /// Updates the host's search path from its `resolv.conf`. `answers` is true if its first server knows this cluster.
     pub fn update_host(&self, text: &str, answers: bool) {
-        let mut found = self.found();
+        let mut found = self.found.lock();
         let knows_us = servers(text).first().is_some_and(|first| answers || is_ours(&found.listens, *first));
         found.host = knows_us.then(|| search(text));
         found.host_domains = self.select_outside_domains(&search(text));
@@ -265,7 +261,7 @@ impl Resolvers {
 
     /// The search domains of a container in the service network that has no `dns_search`: the engine's, or the host's.
     pub fn default_domains(&self) -> Vec<String> {
-        let found = self.found();
+        let found = self.found.lock();
         if found.engine.search.is_empty() {
             found.host_domains.clone()
         } else {
@@ -279,23 +275,23 @@ impl Resolvers {
 
     /// Notes that the host will get the address of the engine's bridge, even if it does not have it now.
     pub(crate) fn expect_bridge(&self) {
-        self.found().is_bridge_expected = true;
+        self.found.lock().is_bridge_expected = true;
     }
 
     /// True if the engine creates its bridge on this host only with the first container.
     pub fn is_bridge_expected(&self) -> bool {
-        self.found().is_bridge_expected
+        self.found.lock().is_bridge_expected
     }
 
     /// Notes that this node takes no part in the service network.
     pub fn set_no_network(&self) {
-        self.found().pool = Pool::Absent;
+        self.found.lock().pool = Pool::Absent;
         self.elsewhere.send_modify(|_| {});
     }
 
     /// Takes the servers and the attached containers from a new map. `here` is where this node listens in the pool.
     pub fn set_network(&self, map: &NetworkMap, me: NodeId, here: Option<IpAddr>) {
-        let mut found = self.found();
+        let mut found = self.found.lock();
         let before = found.pool.servers();
         let next = before.cloned().unwrap_or_default().next(map, me, here);
         let changes_files = before.is_none_or(|before| next.changes_files(before));
@@ -308,17 +304,17 @@ impl Resolvers {
 
     /// The address at which processes query this node, if they do.
     pub fn process_server(&self) -> Option<IpAddr> {
-        self.found().for_processes
+        self.found.lock().for_processes
     }
 
     /// True if the host's first resolver knows the cluster's zone.
     pub fn is_known_to_host(&self) -> bool {
-        self.found().host.is_some()
+        self.found.lock().host.is_some()
     }
 
     /// True if the container has an address in the service network.
     pub(crate) fn is_attached(&self, alloc: AllocId) -> bool {
-        self.found().pool.servers_of(alloc).is_some()
+        self.found.lock().pool.servers_of(alloc).is_some()
     }
 
     /// The `resolv.conf` of a new container. None if it cannot reach this node's server and keeps the engine's.
@@ -329,7 +325,7 @@ impl Resolvers {
         options: &[ContainerOption],
     ) -> Option<ResolvConf> {
         let elsewhere = *self.elsewhere.borrow();
-        let found = self.found();
+        let found = self.found.lock();
         let (here, elsewhere) = if let Some(pool) = found.pool.servers_of(alloc) {
             (pool.here.or(found.here), pool.elsewhere)
         } else if options.contains(&ContainerOption::HostNetwork) {
@@ -377,7 +373,7 @@ impl Resolvers {
         stack: &StackName,
         options: &[ContainerOption],
     ) -> Option<ResolvConf> {
-        if matches!(self.found().pool, Pool::Unknown) {
+        if matches!(self.found.lock().pool, Pool::Unknown) {
             return None;
         }
         self.conf_for_container(alloc, stack, options)
@@ -404,7 +400,7 @@ impl Resolvers {
     }
 
     fn add_search_path(&self, stack: &StackName, environment: &mut BTreeMap<String, String>) {
-        let found = self.found();
+        let found = self.found.lock();
         let Some(host) = found.host.as_ref().filter(|_| found.for_processes.is_none()) else { return };
         let path = std::iter::once(self.search(stack)).chain(host.iter().cloned()).collect::<Vec<_>>().join(" ");
         environment.entry(SEARCH_VARIABLE.to_owned()).or_insert(path);
@@ -456,7 +452,8 @@ mod tests {
     fn container_gets_the_host_s_search_domains_unless_it_has_dns_search() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.set_container_server("172.17.0.1".parse().unwrap());
-        resolvers.found().pool = Pool::Known(PoolServers { attached: [AllocId(1)].into(), ..PoolServers::default() });
+        resolvers.found.lock().pool =
+            Pool::Known(PoolServers { attached: [AllocId(1)].into(), ..PoolServers::default() });
         resolvers.read_host(&[], &format!("search lan. . blog.dunlin.internal {} corp.example", "long.".repeat(50)));
         let search =
             |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
@@ -473,7 +470,8 @@ mod tests {
         let search =
             |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
         assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal"]);
-        resolvers.found().pool = Pool::Known(PoolServers { here: "10.99.1.1".parse().ok(), ..PoolServers::default() });
+        resolvers.found.lock().pool =
+            Pool::Known(PoolServers { here: "10.99.1.1".parse().ok(), ..PoolServers::default() });
         assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal", "lan"]);
         assert_eq!(search(&[]), ["shop.dunlin.internal"]);
     }
@@ -484,7 +482,8 @@ mod tests {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.set_container_server("172.17.0.1".parse().unwrap());
         resolvers.set_process_server("127.74.5.3".parse().unwrap());
-        resolvers.found().pool = Pool::Known(PoolServers { attached: [AllocId(1)].into(), ..PoolServers::default() });
+        resolvers.found.lock().pool =
+            Pool::Known(PoolServers { attached: [AllocId(1)].into(), ..PoolServers::default() });
         resolvers.read_host(&[], "search lan");
         let options = texts("ndots:0 rotate timeout:1 use-vc");
         let engine = EngineDns { search: texts("corp.example"), options, ..EngineDns::default() };
@@ -542,15 +541,15 @@ mod tests {
     fn host_search_path_is_used_only_if_its_first_resolver_knows_the_zone() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.read_host(&["127.0.0.53:53".parse().unwrap()], HOST);
-        assert_eq!(resolvers.found().host.as_deref(), Some(&["b.example".to_owned(), "c.example".to_owned()][..]));
+        assert_eq!(resolvers.found.lock().host.as_deref(), Some(&["b.example".to_owned(), "c.example".to_owned()][..]));
         for listens in ["127.0.0.1:7453", "192.0.2.1:53", "127.0.0.53:5353"] {
             resolvers.read_host(&[listens.parse().unwrap()], HOST);
-            assert_eq!(resolvers.found().host, None, "{listens}");
+            assert_eq!(resolvers.found.lock().host, None, "{listens}");
         }
         // systemd-resolved, dnsmasq and similar resolvers forward the zone.
         resolvers.update_host(HOST, true);
-        assert!(resolvers.found().host.is_some());
+        assert!(resolvers.found.lock().host.is_some());
         resolvers.update_host("search a.example\n", true);
-        assert_eq!(resolvers.found().host, None, "the host has no resolver");
+        assert_eq!(resolvers.found.lock().host, None, "the host has no resolver");
     }
 }

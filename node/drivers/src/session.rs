@@ -142,7 +142,7 @@ impl Drivers {
             return Err(NOT_RUNNING.to_owned());
         }
         let alloc = AllocId::parse(&request.allocation).ok_or(NOT_RUNNING)?;
-        let kind = shared.table().kind(alloc);
+        let kind = shared.table.lock().kind(alloc);
         let (frames, receiver) = mpsc::channel(QUEUE);
         let (resize, size) = watch::channel(request.terminal.unwrap_or_default());
         let client = Client { frames, size, _permit: permit };

@@ -70,7 +70,7 @@ impl Shared {
         is_wanted: impl Fn(&AllocId) -> bool,
         timeout: Duration,
     ) -> Vec<(AllocId, Resources)> {
-        let mut known = self.table().all();
+        let mut known = self.table.lock().all();
         known.retain(|(alloc, _)| is_wanted(alloc));
         meter.retain(&known.iter().map(|(alloc, _)| *alloc).collect());
         let processes = known.iter().filter(|(_, kind)| *kind == DriverKind::Exec).map(|(alloc, _)| *alloc).collect();

@@ -8,12 +8,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
 
-use crate::catalog::{self, Entry, lock};
+use crate::catalog::{self, Entry};
 use crate::digest::Hasher;
 use crate::password::random_hex;
 use crate::{Descriptor, Digest, MAX_MANIFEST, Manifest, StoreError};
@@ -86,7 +87,7 @@ impl Store {
     pub fn reuse(&self, digest: &Digest) -> Option<u64> {
         let (file, size) = self.open_blob(digest).ok()?;
         let _read_only = file.set_modified(std::time::SystemTime::now());
-        lock(&self.reused).insert(digest.clone(), Instant::now());
+        self.reused.lock().insert(digest.clone(), Instant::now());
         Some(size)
     }
 

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use dunlin_atomic_file::{AtomicFile, Durability};
@@ -47,25 +46,20 @@ pub(crate) fn read(root: &Path) -> Vec<Entry> {
     fs::read(root.join(CATALOG)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning is harmless, because no change of these values can be left half done.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Store {
     /// All images, in the order of their arrival. This does not touch the disk.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
-        lock(&self.catalog).clone()
+        self.catalog.lock().clone()
     }
 
     fn replace_catalog(&self, entries: Vec<Entry>) -> Result<(), StoreError> {
-        if entries == *lock(&self.catalog) {
+        if entries == *self.catalog.lock() {
             return Ok(());
         }
         let json = serde_json::to_vec(&entries).map_err(std::io::Error::from)?;
         AtomicFile::new(&self.root.join(CATALOG)).write(&json, Durability::New)?;
-        *lock(&self.catalog) = entries;
+        *self.catalog.lock() = entries;
         Ok(())
     }
 
@@ -104,7 +98,7 @@ impl Store {
         by_hand_ms: u64,
         now_ms: u64,
     ) -> Result<Entry, StoreError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let blobs = self.blobs_of(digest)?;
         if let Some((missing, _)) = blobs.iter().find(|(blob, size)| self.size_of(blob) != Some(**size)) {
             return Err(StoreError::MissingBlob(missing.clone()));
@@ -124,7 +118,7 @@ impl Store {
         };
         entries.push(entry.clone());
         self.replace_catalog(entries)?;
-        lock(&self.reused).retain(|blob, since| !blobs.contains_key(blob) && since.elapsed() < KEEP_REUSED_BLOBS);
+        self.reused.lock().retain(|blob, since| !blobs.contains_key(blob) && since.elapsed() < KEEP_REUSED_BLOBS);
         Ok(entry)
     }
 
@@ -133,14 +127,14 @@ impl Store {
     /// # Errors
     /// The disk fails.
     pub fn remove_images(&self, is_chosen: impl Fn(&Entry) -> bool) -> Result<u64, StoreError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let (removed, kept): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(is_chosen);
         if removed.is_empty() {
             return Ok(0);
         }
         let mut needed = self.blobs_of_all(&kept)?;
         self.replace_catalog(kept)?;
-        for (blob, since) in lock(&self.reused).iter() {
+        for (blob, since) in self.reused.lock().iter() {
             if since.elapsed() < KEEP_REUSED_BLOBS {
                 needed.insert(blob.clone());
             }
@@ -168,7 +162,7 @@ impl Store {
     /// # Errors
     /// The disk fails.
     pub fn sweep(&self, in_use: &BTreeSet<Digest>, now_ms: u64) -> Result<(), StoreError> {
-        let changing = lock(&self.changing);
+        let changing = self.changing.lock();
         let mut entries = self.entries();
         entries.iter_mut().filter(|entry| in_use.contains(&entry.digest)).for_each(|entry| entry.used_ms = now_ms);
         entries.retain(|entry| Duration::from_millis(now_ms.saturating_sub(entry.used_ms)) < KEEP_UNUSED_IMAGES);
@@ -182,7 +176,7 @@ impl Store {
     /// # Errors
     /// The disk fails.
     pub fn remove_loose_blobs(&self, age: Duration, now_ms: u64) -> Result<(), StoreError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let needed = self.blobs_of_all(&self.entries())?;
         let limit = UNIX_EPOCH + Duration::from_millis(now_ms).saturating_sub(age);
         let files = |folder: &str| fs::read_dir(self.root.join(folder)).into_iter().flatten().flatten();
@@ -225,7 +219,7 @@ impl Store {
         if damaged.is_empty() {
             return Ok(true);
         }
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         for blob in &damaged {
             let _missing = fs::remove_file(self.blob_path(blob));
         }

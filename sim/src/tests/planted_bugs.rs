@@ -8,10 +8,10 @@
 //! and rewrites the list.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dunlin_gossip::canary::{Bug, plant};
+use parking_lot::Mutex;
 
 use crate::cli::{RunOptions, Violation, list, load, run};
 
@@ -47,7 +47,7 @@ fn first_broken(runs: &[Run]) -> Option<(Run, Violation)> {
             let Some(violation) = first_violation(scenario, *seed) else { continue };
             // Later runs need not start.
             next.fetch_max(runs.len(), Ordering::Relaxed);
-            let mut found = found.lock().expect("no thread panics with it");
+            let mut found = found.lock();
             if found.as_ref().is_none_or(|(earlier, _)| index < *earlier) {
                 *found = Some((index, violation));
             }
@@ -58,7 +58,7 @@ fn first_broken(runs: &[Run]) -> Option<(Run, Violation)> {
             scope.spawn(work);
         }
     });
-    let (index, violation) = found.into_inner().expect("no thread panics with it")?;
+    let (index, violation) = found.into_inner()?;
     Some((runs.get(index)?.clone(), violation))
 }
 

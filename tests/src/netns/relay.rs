@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_sim::Conditions;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
+use parking_lot::Mutex;
 
 /// The longest time that the relay takes to notice a stop request or new conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -69,10 +70,6 @@ struct Shared {
     counters: Mutex<RelayCounters>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The relay of one network. Dropping it stops the thread.
 #[derive(Debug)]
 pub(super) struct Relay {
@@ -105,22 +102,22 @@ impl Relay {
 
     /// Changes the conditions for future packets.
     pub(super) fn set(&self, conditions: Conditions) {
-        *lock(&self.shared.conditions) = conditions;
+        *self.shared.conditions.lock() = conditions;
     }
 
     /// Blocks the given (sender, receiver) directions.
     pub(super) fn cut(&self, ways: impl Iterator<Item = (u8, u8)>) {
-        lock(&self.shared.cut).extend(ways);
+        self.shared.cut.lock().extend(ways);
     }
 
     /// Unblocks all directions to and from a host.
     pub(super) fn heal_around(&self, host: u8) {
-        lock(&self.shared.cut).retain(|(from, to)| *from != host && *to != host);
+        self.shared.cut.lock().retain(|(from, to)| *from != host && *to != host);
     }
 
     /// The counters as of the relay's last loop iteration.
     pub(super) fn counters(&self) -> RelayCounters {
-        *lock(&self.shared.counters)
+        *self.shared.counters.lock()
     }
 }
 
@@ -158,12 +155,12 @@ impl Switch {
     fn run(mut self) {
         while !self.shared.stop.load(Ordering::Relaxed) {
             let readable = self.wait();
-            let conditions = lock(&self.shared.conditions).clone();
+            let conditions = self.shared.conditions.lock().clone();
             for index in readable {
                 self.read(index, &conditions);
             }
             self.deliver();
-            *lock(&self.shared.counters) = self.counters;
+            *self.shared.counters.lock() = self.counters;
         }
     }
 
@@ -197,7 +194,7 @@ impl Switch {
             self.counters.stray += 1;
             return;
         };
-        if lock(&self.shared.cut).contains(&(from, to)) {
+        if self.shared.cut.lock().contains(&(from, to)) {
             self.counters.cut += 1;
             return;
         }

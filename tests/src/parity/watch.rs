@@ -9,9 +9,10 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::harness::Harness;
@@ -64,10 +65,6 @@ pub struct Events {
 }
 
 impl Events {
-    fn list(&self) -> MutexGuard<'_, Vec<Event>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Follows each running agent's events until it exits. Skips agents that are already followed.
     pub fn follow(&mut self, harness: &Harness) {
         for n in harness.up() {
@@ -90,9 +87,9 @@ impl Events {
         }
         for line in BufReader::new(stream).lines().map_while(Result::ok) {
             if let Some(row) = line.strip_prefix("data:").and_then(|data| serde_json::from_str(data).ok()) {
-                self.list().push(Event::read(n, &row));
+                self.all.lock().push(Event::read(n, &row));
             } else if line.starts_with(':') && line.ends_with("events missed") {
-                self.list().push(Event::read(n, &serde_json::json!({"kind": "missed"})));
+                self.all.lock().push(Event::read(n, &serde_json::json!({"kind": "missed"})));
             }
         }
     }
@@ -103,7 +100,7 @@ impl Events {
     /// If an agent dropped events because we read too slowly. The figures would then be wrong.
     #[must_use]
     pub fn all(&self) -> Vec<Event> {
-        let mut all: Vec<Event> = self.list().clone();
+        let mut all: Vec<Event> = self.all.lock().clone();
         let missed: Vec<&Event> = all.iter().filter(|event| event.kind == "missed").collect();
         assert!(missed.is_empty(), "events were missed: {missed:?}");
         all.sort_by_key(|event| event.at_ms);

@@ -3,13 +3,14 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use dunlin_test_host::wait::until_true;
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use hickory_proto::rr::rdata::{A as Address, SOA as Soa};
 use hickory_proto::rr::{Name, RData, Record};
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::tests::wire::*;
@@ -142,7 +143,7 @@ async fn concurrent_identical_queries_cause_one_lookup() {
     let held = Mutex::new(held);
     let resolver = fake(move |message, _| {
         if message.queries[0].name().to_string() == "crowd.example." {
-            let _released = held.lock().unwrap().recv();
+            let _released = held.lock().recv();
         }
         address(message, 60, 1);
     });
@@ -265,14 +266,14 @@ async fn next_resolver_is_queried_while_a_slow_one_may_still_answer() {
     let is_over = Mutex::new(is_over);
     let late = fake(move |message, _| {
         if message.queries[0].name().to_string() == "late.example." {
-            let _released = late_may_answer.lock().unwrap().recv();
+            let _released = late_may_answer.lock().recv();
         }
         address(message, 60, 2);
     });
     let never = fake(move |message, _| {
         if message.queries[0].name().to_string() == "late.example." {
             let _late_is_gone = other_is_asked.send(());
-            let _ended = is_over.lock().unwrap().recv();
+            let _ended = is_over.lock().recv();
         }
         address(message, 60, 3);
     });
@@ -312,7 +313,7 @@ async fn silent_resolver_gives_the_stale_answer_without_repeated_lookups() {
     let held = Mutex::new(held);
     let resolver = fake(move |message, _| {
         if message.queries[0].name().to_string().starts_with("old") && ASKED.fetch_add(1, Ordering::SeqCst) > 0 {
-            let _ended = held.lock().unwrap().recv();
+            let _ended = held.lock().recv();
         }
         address(message, 1, 9);
     });
@@ -362,7 +363,7 @@ async fn looping_resolver_is_detected_and_skipped() {
 async fn resolver_that_stops_looping_is_used_again() {
     let server_address = Arc::new(Mutex::new(None::<SocketAddr>));
     let loops_to = Arc::clone(&server_address);
-    let resolver = fake(move |message, _| match *loops_to.lock().unwrap() {
+    let resolver = fake(move |message, _| match *loops_to.lock() {
         Some(server) => {
             let mut query = message.clone();
             query.metadata.message_type = MessageType::Query;
@@ -374,11 +375,11 @@ async fn resolver_that_stops_looping_is_used_again() {
         None => address(message, 60, 1),
     });
     let (mut server, at) = started(config()).await;
-    *server_address.lock().unwrap() = Some(at);
+    *server_address.lock() = Some(at);
     server.forward(&[resolver.at.to_string().parse().unwrap()]);
     let has_healthy = async |count| server.answers().forwarded.healthy == count;
     until_true("the loop to be found", Duration::from_secs(20), async || has_healthy(0).await).await;
-    *server_address.lock().unwrap() = None;
+    *server_address.lock() = None;
     until_true("the loop to end", Duration::from_secs(60), async || has_healthy(1).await).await;
     assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
 }
@@ -399,7 +400,7 @@ fn forwarding_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<Socke
             socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             let mut query = message.clone();
             query.metadata.message_type = MessageType::Query;
-            let server: &SocketAddr = server.get_or_init(|| server_address.lock().unwrap().recv().unwrap());
+            let server: &SocketAddr = server.get_or_init(|| server_address.lock().recv().unwrap());
             socket.send_to(&query.to_vec().unwrap(), server).unwrap();
             let _answered = socket.recv(&mut [0; 2_048]);
         }
@@ -465,7 +466,7 @@ async fn late_answer_from_a_replaced_resolver_is_served_but_not_cached() {
     let before = fake(move |message, _| {
         if message.queries[0].name().to_string() == "a.example." {
             let _waits = is_asked.send(());
-            let _released = held.lock().unwrap().recv();
+            let _released = held.lock().recv();
         }
         address(message, 60, 1);
     });

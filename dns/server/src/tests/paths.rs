@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -15,6 +15,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_names::{Instance, MAX_PAYLOAD, MIN_PAYLOAD, NameChange, ServiceInfo, Zone};
 use hickory_proto::op::Message;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::cookie::Cookies;

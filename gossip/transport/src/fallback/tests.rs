@@ -67,7 +67,7 @@ fn peer_that_asks_gets_a_few_copies_and_is_not_asked_in_return() {
 fn refusal_counts_only_on_the_path_in_use() {
     let fallbacks = Fallbacks::default();
     fallbacks.set_locations(&BTreeMap::from([(NODE, APART)]));
-    send(fallbacks.lock().get_mut(&NODE).unwrap(), MAX_UNANSWERED + 1);
+    send(fallbacks.0.lock().get_mut(&NODE).unwrap(), MAX_UNANSWERED + 1);
     assert_eq!(fallbacks.attribute_refusal(DIRECT, vec![NODE]), [NODE]);
     assert!(fallbacks.attribute_refusal(POOL, Vec::new()).is_empty());
 

@@ -18,7 +18,7 @@ fn separate(from: &Node, to: &Node) -> UdpSocket {
 }
 
 fn count_yielding(node: &Node) -> usize {
-    node.net.inner.tables().connections.values().filter(|conn| is_yielding(&conn.quinn)).count()
+    node.net.inner.tables.lock().connections.values().filter(|conn| is_yielding(&conn.quinn)).count()
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Records requests in the audit log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Params, Route};
@@ -10,6 +10,7 @@ use dunlin_core::contract::{Rejection, RejectionKind};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AuditEntry, Requester, Role};
 use dunlin_host::clock;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
@@ -87,7 +88,7 @@ impl AuditLog {
 
     /// False if a reader's requests fail too often. Their entries would use up this node's limit of writes.
     fn admit_failure(&self, user: &str, now: Instant) -> bool {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         failures.retain(|_, used_until| *used_until > now);
         let used_until = failures.entry(user.to_owned()).or_insert(now);
         let is_admitted = *used_until < now + FAILURE_INTERVAL * FAILURE_BURST;
@@ -155,7 +156,7 @@ impl Subject {
     pub(super) fn add(&self, name: &str, value: &str) {
         let shown =
             value.chars().take(MAX_VALUE).map(|c| if c.is_ascii_graphic() || c.is_alphanumeric() { c } else { '?' });
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{name}={}", shown.collect::<String>()));
+        self.0.lock().push(format!("{name}={}", shown.collect::<String>()));
     }
 
     /// Adds the [`FIELDS`] of a body. Only the names in an object are shown.
@@ -176,7 +177,7 @@ impl Subject {
     }
 
     fn to_text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).join(" ").chars().take(MAX_SUBJECT).collect()
+        self.0.lock().join(" ").chars().take(MAX_SUBJECT).collect()
     }
 }
 

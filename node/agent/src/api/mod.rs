@@ -51,7 +51,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use audit::AuditLog;
@@ -63,6 +63,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_transport::Net;
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
+use parking_lot::Mutex;
 use router::Router;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
@@ -228,12 +229,12 @@ async fn accept(listener: UnixListener, context: Arc<Context>, router: Arc<Route
                     answer::close_if_refused(&mut answer, has_body);
                     // A streaming response holds a reader permit, so its client permit is released for the next client.
                     if answer.size_hint().exact().is_none() {
-                        permit.lock().unwrap_or_else(PoisonError::into_inner).take();
+                        permit.lock().take();
                     }
                     Ok::<_, Infallible>(answer)
                 }
             });
-            let holds_permit = || permit.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+            let holds_permit = || permit.lock().is_some();
             let stream = WriteDeadline::new(stream, WRITE_TIMEOUT, holds_permit);
             if let Err(error) = connection::serve_http1(stream, service).await {
                 tracing::debug!(%error, "an API client disconnected");

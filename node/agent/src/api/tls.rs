@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dunlin_certs::pinning::configure_server;
@@ -21,6 +21,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
@@ -162,7 +163,7 @@ async fn apply(plan: &ListenerPlan, address: IpAddr, listening: &mut Option<List
 
 /// At the limit of connections without a token, closes the oldest one of the address that has the most.
 fn make_room(anonymous: &mut Vec<Weak<Connection>>) {
-    anonymous.retain(|it| it.upgrade().is_some_and(|it| it.tokens().is_empty()));
+    anonymous.retain(|it| it.upgrade().is_some_and(|it| it.tokens.lock().is_empty()));
     if anonymous.len() < MAX_ANONYMOUS {
         return;
     }
@@ -217,7 +218,7 @@ impl Connection {
         let since = Instant::now();
         loop {
             sleep(CHECK_PERIOD).await;
-            let tokens: Vec<HashedToken> = self.tokens().iter().map(|(token, _)| *token).collect();
+            let tokens: Vec<HashedToken> = self.tokens.lock().iter().map(|(token, _)| *token).collect();
             let may_stay = if tokens.is_empty() {
                 Ok(since.elapsed() < ANONYMOUS_LIFETIME)
             } else {
@@ -278,8 +279,8 @@ impl Connection {
 
     /// Counts the connection for the token's user, and returns that user's permits.
     fn admit(&self, token: HashedToken) -> Result<Arc<Permits>, AccessRejection> {
-        let mut tokens = self.tokens();
-        let mut users = self.server.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock();
+        let mut users = self.server.users.lock();
         users.retain(|_, permits| permits.strong_count() > 0);
         let permits = users.get(&token.id).and_then(Weak::upgrade).unwrap_or_else(|| {
             let context = Context { readers: Semaphore::new(MAX_READERS).into(), ..(*self.server.context).clone() };
@@ -294,16 +295,12 @@ impl Connection {
         }
         Ok(permits)
     }
-
-    fn tokens(&self) -> MutexGuard<'_, Vec<(HashedToken, Arc<Permits>)>> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Server {
     /// A wrong token stays out of the audit log, where strangers could push out the entries that matter.
     fn log_refusal(&self, address: IpAddr, rejection: &Rejection) {
-        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() > LOG_PAUSE) {
             *logged_at = Some(Instant::now());
             tracing::warn!(%address, "refused a client of the API: {}", rejection.message().error);

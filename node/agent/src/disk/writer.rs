@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::contract::{PersistOp, PersistSeq};
 use dunlin_gossip::id::{ClusterId, Generation};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use parking_lot::{Condvar, Mutex};
 use redb::Database;
 use tokio::sync::watch;
 
@@ -40,12 +41,8 @@ struct Pending {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn push(&self, seq: PersistSeq, ops: Vec<PersistOp>) {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         pending.last = Some(seq);
         pending.changes.extend(ops.into_iter().map(|op| match op {
             PersistOp::Put(record) => (record.slot(), Some(record.bytes().clone())),
@@ -56,19 +53,18 @@ impl Queue {
 
     /// Makes the thread exit after one more attempt.
     pub(super) fn close(&self) {
-        self.lock().is_closed = true;
+        self.pending.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// Waits for a request, or at most [`RETRY`] for the end if `is_retry`. Then takes all requests.
     fn take(&self, is_retry: bool) -> Pending {
-        let mut pending = if is_retry {
-            let waited = self.changed.wait_timeout_while(self.lock(), RETRY, |pending| !pending.is_closed);
-            waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut pending = self.pending.lock();
+        if is_retry {
+            self.changed.wait_while_for(&mut pending, |pending| !pending.is_closed, RETRY);
         } else {
-            let waited = self.changed.wait_while(self.lock(), |pending| pending.last.is_none() && !pending.is_closed);
-            waited.unwrap_or_else(PoisonError::into_inner)
-        };
+            self.changed.wait_while(&mut pending, |pending| pending.last.is_none() && !pending.is_closed);
+        }
         let empty = Pending { is_closed: pending.is_closed, ..Pending::default() };
         std::mem::replace(&mut pending, empty)
     }

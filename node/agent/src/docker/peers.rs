@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_docker::{Details, Output};
@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::header::CONTENT_TYPE;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -88,7 +89,7 @@ impl Hosts {
             return open(&self.drivers, request).await;
         }
         let room = {
-            let mut all = self.open_outputs.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.open_outputs.lock();
             Arc::clone(all.entry(node).or_insert_with(|| Arc::new(Semaphore::new(MAX_OUTPUTS))))
         };
         let too_many = |_| io::Error::other(format!("{MAX_OUTPUTS} streams from that host are open; close some"));

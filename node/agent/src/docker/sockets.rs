@@ -9,7 +9,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::docker::Client;
@@ -19,6 +19,7 @@ use dunlin_gossip::hash::hash64_with;
 use dunlin_gossip::model::{AllocId, FaultKind};
 use dunlin_ingress::proxy::{self, Proxy, SocketRoute};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -105,7 +106,7 @@ impl Sockets {
         let routes: Vec<SocketRoute> = self.served.keys().map(route).collect();
         let proxy = Arc::clone(&self.proxy);
         let set = move || {
-            proxy.lock().unwrap_or_else(PoisonError::into_inner).set_sockets(&routes).map_err(io::Error::other)?;
+            proxy.lock().set_sockets(&routes).map_err(io::Error::other)?;
             unused.iter().try_for_each(|path| ignore_missing(fs::remove_file(path)))
         };
         tokio::task::spawn_blocking(set).await?

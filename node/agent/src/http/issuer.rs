@@ -1,7 +1,6 @@
 //! Carries out the core's tasks on certificates. Each runs on a thread that blocks, and reports its steps to the core.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use dunlin_core::http::orders::{Task, list_tasks};
 use dunlin_core::view::HttpRecords;
 use dunlin_gossip::model::{Credential, CredentialPurpose, Issuer, OpenOrder, OrderFault, Requester, Sealed};
 use dunlin_host::clock;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -203,7 +203,7 @@ impl Job {
     }
 
     fn sign(&self) -> Result<(), Stop> {
-        let making = MAKING_CA.lock().unwrap_or_else(PoisonError::into_inner);
+        let making = MAKING_CA.lock();
         if self.ask(|agent, _| agent.node.view().http().private_ca().is_none())? {
             let cluster = self.ask(|agent, _| format!("{:.8}", agent.names.cluster().to_string()))?;
             let made = Pair::create_private_ca(&cluster, clock::wall())?;
@@ -239,7 +239,7 @@ impl Job {
     }
 
     fn open_session(&self, server: &Server) -> Result<Session, Stop> {
-        let _making = MAKING_ACCOUNT.lock().unwrap_or_else(PoisonError::into_inner);
+        let _making = MAKING_ACCOUNT.lock();
         if let Some(session) = self.resume_session(server)?.filter(|session| session.refresh(server)) {
             return Ok(session);
         }

@@ -5,7 +5,7 @@
 
 use std::io::{self, Read};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
@@ -17,12 +17,13 @@ use dunlin_gossip::id::NodeId;
 use dunlin_host::clock;
 use dunlin_images::{Digest, Entry, archive};
 use futures_util::{Stream, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fetch::Progress;
 use super::peers::Request;
-use super::store::{ImageStore, lock, push_times};
+use super::store::{ImageStore, push_times};
 
 /// A node that does not answer for this long is skipped.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,7 +64,7 @@ impl ImageStore {
         let plan = self.handle.read(move |node| CachePlan::new(node.view(), &wanted)).await;
         let plan = plan.map_err(|rejection| rejection.to_string())?;
         for puller in plan.pullers {
-            lock(&progress).puller = Some(puller);
+            progress.lock().puller = Some(puller);
             let Some(copy) = self.wait_for_puller(puller, image, &progress).await? else { continue };
             let peers = [puller].into_iter().chain(plan.receivers.into_iter().filter(|node| *node != puller)).collect();
             let fetched = async {
@@ -94,7 +95,7 @@ impl ImageStore {
                 PullAnswer::Working { activity, done_bytes, total_bytes } if last_activity != Some(activity) => {
                     // The first answer shows no progress: the counter covers all pulls of that peer.
                     let counter = last_activity.map_or(0, |_| activity);
-                    lock(progress).at_puller = Transfer { puller: None, done_bytes, total_bytes, activity: counter };
+                    progress.lock().at_puller = Transfer { puller: None, done_bytes, total_bytes, activity: counter };
                     last_activity = Some(activity);
                     changed_at = Instant::now();
                 }

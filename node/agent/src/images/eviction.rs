@@ -15,7 +15,7 @@ use dunlin_images::{Digest, Entry};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::store::{ImageStore, lock};
+use super::store::ImageStore;
 
 /// How often the free space is checked. Data fills a disk too, not only images.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ pub(super) struct EngineRelief {
     /// When the engine last did so. The lock is held while it does.
     last: Mutex<Option<Instant>>,
     /// The images that have recently filled the engine's disk, and when.
-    too_large: std::sync::Mutex<Vec<(String, Instant)>>,
+    too_large: parking_lot::Mutex<Vec<(String, Instant)>>,
 }
 
 impl EngineRelief {
@@ -48,18 +48,18 @@ impl EngineRelief {
 ///
 /// Any other recent upload may belong to a deploy that is still uploading, and then exists nowhere else.
 #[derive(Debug, Default)]
-pub(super) struct DeployedUploads(std::sync::Mutex<BTreeSet<(StoredImage, u64)>>);
+pub(super) struct DeployedUploads(parking_lot::Mutex<BTreeSet<(StoredImage, u64)>>);
 
 impl DeployedUploads {
     /// Records the entries that are in use, and forgets those that have left the store.
     pub(super) fn record(&self, entries: &[Entry], in_use: &BTreeSet<StoredImage>) {
-        let mut deployed = lock(&self.0);
+        let mut deployed = self.0.lock();
         let uploads = entries.iter().map(|entry| (identify(entry), entry.pushed_ms));
         *deployed = uploads.filter(|upload| in_use.contains(&upload.0) || deployed.contains(upload)).collect();
     }
 
     fn contains(&self, held: &HeldImage) -> bool {
-        lock(&self.0).contains(&(held.image.clone(), held.pushed_ms))
+        self.0.lock().contains(&(held.image.clone(), held.pushed_ms))
     }
 }
 
@@ -148,7 +148,7 @@ impl ImageStore {
         let Some(drivers) = self.relief.drivers() else { return false };
         let is_spare = self.judge_images().await.is_none_or(|worths| worths.get(image) == Some(&Worth::Spare));
         let is_repeated = {
-            let mut too_large = lock(&self.relief.too_large);
+            let mut too_large = self.relief.too_large.lock();
             too_large.retain(|(_, since)| since.elapsed() < RELIEVE_FULL_WITHIN);
             too_large.iter().filter(|(other, _)| other == image).count() >= RELIEVE_FULL_TIMES
         };
@@ -161,7 +161,7 @@ impl ImageStore {
         // An eviction during the pull may have come too late for it.
         let has_more_room = has_deleted || drivers.measure_engine_space().await.is_some_and(|now| now.free > free);
         if has_more_room {
-            lock(&self.relief.too_large).push((image.to_owned(), Instant::now()));
+            self.relief.too_large.lock().push((image.to_owned(), Instant::now()));
         }
         has_more_room
     }
@@ -174,7 +174,7 @@ impl ImageStore {
             Some((in_use(view), Spares::new(view)))
         });
         let (needs, Spares { unused, .. }) = read.await.ok()??;
-        let fetched = lock(&self.fetched_spares);
+        let fetched = self.fetched_spares.lock();
         let judge = |(image, need): (String, Need)| {
             let worth = Worth::of(&image, need, unused.contains(&image), fetched.contains(&image));
             (image, worth)

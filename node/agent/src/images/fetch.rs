@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dunlin_core::contract::{ImageRejection, NodeEvent, Rejection};
@@ -18,13 +18,14 @@ use dunlin_drivers::Transfer;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
 use dunlin_peer::Stream;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::peers::{Request, SURVEY_TIMEOUT};
-use super::store::{ImageStore, PIECE, STALL, append, blocking, lock, to_problem};
+use super::store::{ImageStore, PIECE, STALL, append, blocking, to_problem};
 
 /// The most peers to which a node sends one large blob at a time.
 const MAX_RECEIVERS: usize = 2;
@@ -73,7 +74,7 @@ impl<T> Default for Shared<T> {
 
 impl<T> Shared<T> {
     fn get_or_insert(&self, digest: &Digest, make: impl FnOnce() -> T) -> Arc<T> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, value| value.strong_count() > 0);
         let value = all.get(digest).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(make()));
         all.insert(digest.clone(), Arc::downgrade(&value));
@@ -81,7 +82,7 @@ impl<T> Shared<T> {
     }
 
     fn get(&self, digest: &Digest) -> Option<Arc<T>> {
-        lock(&self.0).get(digest)?.upgrade()
+        self.0.lock().get(digest)?.upgrade()
     }
 }
 
@@ -119,7 +120,7 @@ impl Default for Transfers {
 
 impl Transfers {
     pub(super) fn read(&self, image: &Digest) -> Option<Transfer> {
-        let Progress { done_bytes, total_bytes, puller, at_puller } = *lock(&*self.images.get(image)?);
+        let Progress { done_bytes, total_bytes, puller, at_puller } = *self.images.get(image)?.lock();
         Some(match puller {
             Some(_) => Transfer { puller, ..at_puller },
             None => Transfer { done_bytes, total_bytes, ..Transfer::default() },
@@ -127,8 +128,8 @@ impl Transfers {
     }
 
     pub(super) fn progress(&self) -> BTreeMap<Digest, Progress> {
-        let images = lock(&self.images.0);
-        images.iter().filter_map(|(digest, progress)| Some((digest.clone(), *lock(&*progress.upgrade()?)))).collect()
+        let images = self.images.0.lock();
+        images.iter().filter_map(|(digest, progress)| Some((digest.clone(), *progress.upgrade()?.lock()))).collect()
     }
 }
 
@@ -195,7 +196,7 @@ impl ImageStore {
         self.make_room(missing_bytes).await;
         self.on_disk(move |disk| disk.check_space(missing_bytes)).await?;
         fetch.done_bytes = total_bytes - missing_bytes;
-        *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes, ..Progress::default() };
+        *fetch.progress.lock() = Progress { done_bytes: fetch.done_bytes, total_bytes, ..Progress::default() };
         for (digest, size) in missing {
             fetch.get_blob(&digest, size).await?;
             fetch.done_bytes += size;
@@ -343,7 +344,7 @@ impl Fetch<'_> {
             let mut piece = vec![0; piece_size(size - writer.size())];
             let Ok(Ok(_)) = timeout(STALL, from.read_exact(&mut piece)).await else { return Ok(None) };
             writer = append(writer, piece).await?;
-            lock(&self.progress).done_bytes = self.done_bytes + writer.size();
+            self.progress.lock().done_bytes = self.done_bytes + writer.size();
             // Hold back the last piece until the digest is checked, so that no peer gets all of a corrupt blob.
             if writer.size() < size {
                 announce.send_replace(writer.size());

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dunlin_api::status_of;
@@ -25,12 +25,13 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::store::{ImageStore, STALL, lock, parse_digest, read_pieces};
+use super::store::{ImageStore, STALL, parse_digest, read_pieces};
 
 /// Maximum number of connections. Further clients wait.
 const MAX_CONNECTIONS: usize = 64;
@@ -132,7 +133,7 @@ impl Registry {
                 self.upload(repository, id, writer, digest, body).await
             }
             (method @ (Method::PATCH | Method::PUT | Method::DELETE), "uploads") => {
-                let Some((id, writer)) = last.parse().ok().and_then(|id| lock(&self.uploads).remove_entry(&id)) else {
+                let Some((id, writer)) = last.parse().ok().and_then(|id| self.uploads.lock().remove_entry(&id)) else {
                     return Ok(refuse(head(StatusCode::NOT_FOUND), "BLOB_UPLOAD_UNKNOWN", "there is no such upload"));
                 };
                 match method {
@@ -216,7 +217,7 @@ impl Registry {
             .header(header::LOCATION, format!("/v2/{blobs}/uploads/{id}"))
             .header(header::RANGE, format!("0-{}", writer.size().saturating_sub(1)))
             .header("docker-upload-uuid", id);
-        let mut uploads = lock(&self.uploads);
+        let mut uploads = self.uploads.lock();
         if uploads.len() >= MAX_UPLOADS {
             uploads.pop_first();
         }

@@ -9,7 +9,7 @@ use dunlin_core::images::spares::Spares;
 use dunlin_drivers::Drivers;
 use tokio::time::{Instant, sleep};
 
-use super::store::{ImageStore, lock};
+use super::store::ImageStore;
 use crate::run::call::LoopHandle;
 
 /// The pause between two looks at the cluster. An image is fetched at the second look that wants it, so that it does
@@ -36,10 +36,10 @@ pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
     loop {
         sleep(LOOK_EVERY).await;
         let Ok(Spares { unused, wanted }) = handle.read(|node| Spares::new(node.view())).await else { return };
-        lock(&store.fetched_spares).retain(|image| unused.contains(image));
+        store.fetched_spares.lock().retain(|image| unused.contains(image));
         due.retain(|image, _| wanted.contains(image));
         // An image that stays for a rollback is no spare.
-        let mut spares = lock(&store.fetched_spares).clone();
+        let mut spares = store.fetched_spares.lock().clone();
         spares.extend(wanted.iter().cloned());
         let mut sizes = None;
         for image in wanted {
@@ -58,7 +58,7 @@ pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
             let has_room = drivers.measure_engine_pressure(HEADROOM).await == Pressure::None;
             if has_room && present.values().sum::<u64>() < budget {
                 fetch(handle, &drivers, &image).await;
-                lock(&store.fetched_spares).insert(image.clone());
+                store.fetched_spares.lock().insert(image.clone());
                 sizes = None;
                 if drivers.measure_engine_pressure(0).await > Pressure::None {
                     due.insert(image, now + RETRY_TOO_LARGE);

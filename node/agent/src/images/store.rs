@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use dunlin_transport::Net;
 use futures_util::{Stream, stream};
 use http_body_util::BodyExt as _;
 use hyper::body::Body;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
@@ -146,11 +147,6 @@ pub(super) const fn push_times(entry: &Entry) -> PushTimes {
 
 pub(crate) fn parse_digest(text: &str) -> Result<Digest, ImageRejection> {
     Digest::parse(text).ok_or_else(|| ImageRejection::InvalidDigest { text: text.to_owned() })
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each entry of these maps is valid on its own, so a poisoned lock is harmless.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) async fn blocking<T: Send + 'static, E: From<io::Error> + Send + 'static>(

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Read, Write as _, stdin, stdout};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use dunlin_api::session::{ExecBody, Frame, Size};
 use dunlin_api::{AllocationRow, ExecCommand, GetIdentity, ListAllocations, RequestBody, ResponseBody};
+use parking_lot::Mutex;
 
 use super::CommandResult;
 use super::input::Input;
@@ -122,7 +123,7 @@ fn choose_allocation(client: &Client, what: &str) -> Result<String, Failure> {
 }
 
 fn send_frame(writer: &Mutex<RequestBody>, frame: Frame) -> std::io::Result<()> {
-    writer.lock().unwrap_or_else(PoisonError::into_inner).send_chunk(&frame.into_bytes())
+    writer.lock().send_chunk(&frame.into_bytes())
 }
 
 /// Forwards standard input until it ends. It runs on a detached thread.

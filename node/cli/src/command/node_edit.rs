@@ -1,7 +1,6 @@
 //! `dunlin node drain`, `cordon`, `label`, `taint` and their reverse commands.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{
@@ -11,6 +10,7 @@ use dunlin_api::{
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{Phase, Taint};
 use dunlin_gossip::time::millis;
+use parking_lot::Mutex;
 
 use super::output::get_with_retry;
 use super::volume_move;
@@ -146,7 +146,7 @@ fn wait_until_empty(
     has_deadline: bool,
 ) -> Result<(), Failure> {
     let line = Mutex::new(String::new());
-    let progress_text = || line.lock().map(|line| line.clone()).unwrap_or_default();
+    let progress_text = || line.lock().clone();
     let id = node.id.clone();
     let watch = Watch::new(client, &[Topic::Allocations], Some(node.written.hlc));
     let mut watch = watch.with_filter(move |row| row["node_id"] == *id);
@@ -179,9 +179,7 @@ fn wait_until_empty(
                     "dunlin ps shows why; --deadline stops replicas that cannot move",
                 ));
             }
-            if let Ok(mut line) = line.lock() {
-                *line = format!("{} left on {}: {}", left.len(), node.name, text.lines().next().unwrap_or_default());
-            }
+            *line.lock() = format!("{} left on {}: {}", left.len(), node.name, text.lines().next().unwrap_or_default());
             watch.wait(TICK)?;
         }
     })

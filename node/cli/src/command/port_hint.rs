@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{ListAllocations, OutlineService, ReadLogs};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::logs::note;
@@ -26,7 +27,7 @@ static SEEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 /// The hint for this output of a replica, if it needs one.
 pub(super) fn find(client: &Client, replica: &str, output: &[u8]) -> Option<String> {
     let (service, _) = replica.rsplit_once('.')?;
-    if !has_error(output) || !SEEN.lock().ok()?.insert(service.to_owned()) {
+    if !has_error(output) || !SEEN.lock().insert(service.to_owned()) {
         return None;
     }
     let outline = client.get(OutlineService { service: Some(service.to_owned()), revision: None }).ok()?;

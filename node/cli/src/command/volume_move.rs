@@ -1,7 +1,6 @@
 //! `dunlin volume move`, and the moves of `dunlin node drain` and `dunlin uninstall`.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use dunlin_core::query::{MoveRowKind, MoveStatus};
 use dunlin_core::text::bytes;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ProtectionLevel, VolumeName};
+use parking_lot::Mutex;
 
 use super::volume::parse_name;
 use super::{CommandResult, volume_move_back, write};
@@ -201,7 +201,7 @@ fn find_move(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> 
 /// Shows the progress of a volume's move until it has ended, and returns its last row.
 pub(super) fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, Failure> {
     let line = Mutex::new(String::new());
-    let text = || line.lock().map(|line| line.clone()).unwrap_or_default();
+    let text = || line.lock().clone();
     progress::with_progress(text, || {
         let mut last: Option<MoveRow> = None;
         while let Some(row) = find_move(client, volume)? {
@@ -227,9 +227,7 @@ pub(super) fn follow(client: &Client, volume: &str) -> Result<Option<MoveRow>, F
             if is_news && !row.progress.detail.is_empty() {
                 eprintln!("{text}");
             }
-            if let Ok(mut line) = line.lock() {
-                *line = text;
-            }
+            *line.lock() = text;
             last = Some(row);
             sleep(POLL_INTERVAL);
         }

@@ -4,13 +4,14 @@
 //! the stream of changes. If the agent is too old for that or has too many streams open, the listings are polled.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{
     Endpoint as _, ListAllocations, ListEvents, ListNodes, ListProblems, ListRollouts, ListServices, ListStacks, Topic,
     read_lenient,
 };
+use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -49,10 +50,6 @@ struct Mirror {
 /// The mirror, and the signal that it has changed.
 type Shared = (Mutex<Mirror>, Condvar);
 
-fn lock(shared: &Shared) -> MutexGuard<'_, Mirror> {
-    shared.0.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Follows some listings of one agent.
 pub(super) struct Watch {
     client: Client,
@@ -87,7 +84,7 @@ impl Watch {
 
     /// True if each read is a request to the agent.
     pub(super) fn is_polling(&self) -> bool {
-        self.shared.as_deref().is_none_or(|shared| matches!(lock(shared).link, Link::Polling))
+        self.shared.as_deref().is_none_or(|shared| matches!(shared.0.lock().link, Link::Polling))
     }
 
     /// The current rows of a topic.
@@ -96,7 +93,9 @@ impl Watch {
     /// A listing is needed, and the agent stays unreachable.
     pub(super) fn rows<T: DeserializeOwned + Default>(&mut self, topic: Topic) -> Result<Vec<T>, Failure> {
         if let Some(shared) = self.shared.as_deref().filter(|_| !self.is_polling()) {
-            return Ok(lock(shared)
+            return Ok(shared
+                .0
+                .lock()
                 .tables
                 .get(&topic)
                 .into_iter()
@@ -135,7 +134,7 @@ impl Watch {
             None => Arc::clone(self.shared.insert(self.open())),
         };
         let began = Instant::now();
-        let mut mirror = lock(&shared);
+        let mut mirror = shared.0.lock();
         loop {
             let left = longest.saturating_sub(began.elapsed());
             let is_overdue = mirror.synced_at.elapsed() > RESTART_TIMEOUT;
@@ -154,7 +153,7 @@ impl Watch {
                 Link::Open => left,
                 Link::Opening | Link::Lost(_) => TICK,
             };
-            mirror = shared.1.wait_timeout(mirror, timeout).unwrap_or_else(PoisonError::into_inner).0;
+            shared.1.wait_for(&mut mirror, timeout);
         }
         // Poll less often if the agent is slow, as it is with many services.
         let pause = (std::mem::take(&mut self.spent) * 4).min(LONGEST_PAUSE);
@@ -195,7 +194,7 @@ fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
             Message::Lost(_) | Message::Unsupported(_) => Link::Polling,
         };
         let Some(shared) = shared.upgrade() else { return };
-        let mut mirror = lock(&shared);
+        let mut mirror = shared.0.lock();
         if matches!(link, Link::Open) {
             mirror.apply(std::mem::take(&mut is_reset), std::mem::take(&mut edits));
         }

@@ -17,10 +17,11 @@ pub(crate) mod tls;
 mod wire;
 
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use address::Address;
+use parking_lot::Mutex;
 use session::{OpenError, Session};
 use ssh::{HostError, Prompts};
 
@@ -77,7 +78,7 @@ impl Remote {
 
     /// The address that is in use.
     pub(crate) fn address(&self) -> Address {
-        lock(&self.current).address.clone()
+        self.current.lock().address.clone()
     }
 
     /// Opens a connection to the agent. If the session is lost, or its agent is down and there are other hosts, it
@@ -86,7 +87,7 @@ impl Remote {
     /// # Errors
     /// No agent is reachable. Nothing has been sent.
     pub(crate) fn open(&self) -> Result<UnixStream, Failure> {
-        let login = Arc::clone(&lock(&self.current));
+        let login = Arc::clone(&self.current.lock());
         let mut candidates: Vec<&Address> = self.addresses.iter().filter(|other| **other != login.address).collect();
         match login.session.open() {
             Ok(socket) => Ok(socket),
@@ -105,8 +106,8 @@ impl Remote {
 
     /// Replaces the login that has `failed`, unless another thread has done so.
     fn reconnect(&self, failed: &Arc<Login>, candidates: Vec<&Address>) -> Result<Arc<Login>, Failure> {
-        let mut backoff = lock(&self.backoff);
-        let current = Arc::clone(&lock(&self.current));
+        let mut backoff = self.backoff.lock();
+        let current = Arc::clone(&self.current.lock());
         if !Arc::ptr_eq(&current, failed) {
             return Ok(current);
         }
@@ -116,7 +117,7 @@ impl Remote {
         match log_in_to_any(candidates, Prompts::Forbidden) {
             Ok((login, _skipped)) => {
                 let login = Arc::new(login);
-                *lock(&self.current) = Arc::clone(&login);
+                *self.current.lock() = Arc::clone(&login);
                 *backoff = None;
                 Ok(login)
             }
@@ -183,11 +184,6 @@ impl Login {
             ),
         }
     }
-}
-
-/// Locks a mutex whose value is valid even after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Spawns a thread that receives no signals. `exec` and `top` wait for signals on a thread of their own, which works

@@ -5,15 +5,15 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, Semaphore, mpsc};
 
-use super::lock;
 use super::wire::{Frame, MAX_PAYLOAD, StreamId, violation};
 
 /// The window towards the agent. It equals OpenSSH's own, so that an image uploads as fast as with `scp`.
@@ -76,14 +76,14 @@ impl Mux {
     }
 
     pub(super) fn stream_count(&self) -> usize {
-        lock(&self.streams).len()
+        self.streams.lock().len()
     }
 
     /// Joins a socket to a stream, until either end closes. HTTP needs no half-closed state.
     pub(super) fn attach(&self, id: StreamId, mut socket: UnixStream) {
         let credit = Semaphore::new(self.send_window);
         let stream = Arc::new(Stream { inbox: Mutex::default(), inbox_changed: Notify::new(), credit });
-        lock(&self.streams).insert(id, Arc::clone(&stream));
+        self.streams.lock().insert(id, Arc::clone(&stream));
         let mux = self.clone();
         tokio::spawn(async move {
             let (reader, writer) = socket.split();
@@ -92,7 +92,7 @@ impl Mux {
                 () = mux.deliver(id, &stream, writer) => {}
             }
             drop(socket);
-            lock(&mux.streams).remove(&id);
+            mux.streams.lock().remove(&id);
             mux.send(Frame::Close(id)).await;
         });
     }
@@ -102,11 +102,11 @@ impl Mux {
     /// # Errors
     /// The peer has exceeded a window, or the frame is not about an open stream.
     pub(super) fn dispatch(&self, frame: Frame) -> io::Result<()> {
-        let find = |id| lock(&self.streams).get(&id).cloned();
+        let find = |id| self.streams.lock().get(&id).cloned();
         match frame {
             Frame::Data(id, bytes) => {
                 let Some(stream) = find(id) else { return Ok(()) };
-                let mut inbox = lock(&stream.inbox);
+                let mut inbox = stream.inbox.lock();
                 if inbox.bytes.len() + bytes.len() > self.receive_window {
                     return Err(violation("data exceeds the window"));
                 }
@@ -122,7 +122,7 @@ impl Mux {
             }
             Frame::Close(id) => {
                 let Some(stream) = find(id) else { return Ok(()) };
-                lock(&stream.inbox).is_closed = true;
+                stream.inbox.lock().is_closed = true;
                 stream.inbox_changed.notify_one();
             }
             Frame::Heartbeat => {}
@@ -147,7 +147,7 @@ impl Mux {
         let mut delivered = 0;
         loop {
             stream.inbox_changed.notified().await;
-            let Inbox { bytes, is_closed } = std::mem::take(&mut *lock(&stream.inbox));
+            let Inbox { bytes, is_closed } = std::mem::take(&mut *stream.inbox.lock());
             // An agent that rejects an upload stops reading. The stream stays open for the response that says why.
             let _unread = socket.write_all(&bytes).await;
             if is_closed {

@@ -4,10 +4,11 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use dunlin_api::{Client, GetIdentity, Password, Transport};
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -17,7 +18,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls;
 
 use super::login::{ApiAddress, LoginLine};
-use super::{lock, spawn_without_signals};
+use super::spawn_without_signals;
 use crate::failure::{Cause, Failure, Kind};
 
 /// How long a node has for the connection and the handshake.
@@ -65,11 +66,11 @@ impl Nodes {
 
     /// Forgets all addresses but the one in use.
     pub(crate) fn pin_address(&mut self) {
-        self.all = vec![lock(&self.current).clone()];
+        self.all = vec![self.current.lock().clone()];
     }
 
     pub(crate) fn address(&self) -> String {
-        lock(&self.current).address()
+        self.current.lock().address()
     }
 
     pub(crate) fn token(&self) -> Option<&str> {
@@ -81,10 +82,10 @@ impl Nodes {
     /// # Errors
     /// No node is reachable. Nothing has been sent.
     pub(crate) fn open(&self) -> Result<UnixStream, Failure> {
-        let node = lock(&self.current).clone();
+        let node = self.current.lock().clone();
         node.connect().or_else(|_| {
             let other = choose(&self.all)?;
-            *lock(&self.current) = other.clone();
+            *self.current.lock() = other.clone();
             other.connect()
         })
     }

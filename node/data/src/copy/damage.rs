@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use dunlin_gossip::model::{ChangedFiles, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::{CopiedRoot, GroupCopy, lock};
+use super::{CopiedRoot, GroupCopy};
 use crate::blocks::MAX_BLOCK;
 use crate::error::{AtPath as _, CopyError};
 use crate::history::witness::Witness;
@@ -186,7 +186,7 @@ impl GroupCopy {
             // Data with another stamp is an operator's choice.
             let held = members.iter().map(|it| &it.root).find(|it| it.name == root.name && it.since == root.since);
             let Some(held) = held else { continue };
-            let may_have_booted = match (lock(&self.home_boot).as_deref(), home_boot) {
+            let may_have_booted = match (self.home_boot.lock().as_deref(), home_boot) {
                 (Some(before), Some(now)) => before != now,
                 // Each run of the home's agent begins a branch.
                 _ => held.lineage != root.lineage,
@@ -194,6 +194,6 @@ impl GroupCopy {
             follows_boot |= may_have_booted && cut.replaces_files;
             damaged.extend(cut.list_damaged(root, self, may_have_booted)?);
         }
-        lock(&self.deletions).demand_precaution(follows_boot, damaged, &lock(&self.ledger))
+        self.deletions.lock().demand_precaution(follows_boot, damaged, &self.ledger.lock())
     }
 }

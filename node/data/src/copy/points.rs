@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, TryLockError};
 use std::time::UNIX_EPOCH;
 
 use dunlin_gossip::model::{ChangedFiles, GroupId, PointMarks, UnfinishedDeletion, UpdateId, VolumeName};
@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::damage::name_files;
 use super::deletions::Reasons;
 use super::room::RESCUED;
-use super::{CopiedRoot, Cut, DuePoint, Files, GroupCopy, lock};
+use super::{CopiedRoot, Cut, DuePoint, Files, GroupCopy};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
 use crate::history::{FolderStorage, History, Point, PointKind, Storage as _, send_volumes};
@@ -87,7 +87,7 @@ impl GroupCopy {
     /// There is no whole cut with roots for this kind of point, or the repository cannot be written.
     pub fn save_point(&self, kind: PointKind) -> Result<Point, CopyError> {
         self.change_history(|history| {
-            let mut files = lock(&self.files);
+            let mut files = self.files.lock();
             // A cut that arrives in between makes the point newer than it says.
             let cut = self.cut().ok_or(CopyError::Incomplete)?;
             let mut is_suspect = false;
@@ -95,7 +95,7 @@ impl GroupCopy {
                 Ok(()) => self.catch_up_saving(history, &mut files)?,
                 Err(lost) if kind == PointKind::Hourly => return Err(lost),
                 // This may be the last chance for the roots that are left.
-                Err(_) => is_suspect = !lock(&self.ledger).unapplied.is_empty(),
+                Err(_) => is_suspect = !self.ledger.lock().unapplied.is_empty(),
             }
             let mut roots = list_protected(&cut);
             // The copy of a move or a restore has no history, but may be all that is left of its data.
@@ -129,7 +129,7 @@ impl GroupCopy {
     pub(super) fn save_due(&self, history: &mut History, due: DuePoint) -> Result<(), CopyError> {
         let DuePoint::BeforeDeletion(before) = due else { return self.save_first_reserved(history) };
         let cut = self.cut().ok_or(CopyError::Incomplete)?;
-        let Reasons { follows_boot, damaged, .. } = lock(&self.deletions).find_reasons();
+        let Reasons { follows_boot, damaged, .. } = self.deletions.lock().find_reasons();
         let roots = list_protected(&cut);
         // A first cut that finds no room demands the same points again with each stream.
         let mut earlier = history.list_points()?;
@@ -142,7 +142,7 @@ impl GroupCopy {
             history.save(new, &self.host, &roots, &|| false)?;
         }
         // A mass deletion may have joined the precaution during that save.
-        let mut deletions = lock(&self.deletions);
+        let mut deletions = self.deletions.lock();
         let is_precaution = deletions.find_reasons().is_precaution;
         if is_precaution && (!follows_boot || earlier.iter().any(|point| point.precedes_boot)) {
             return deletions.go_on_without_point();
@@ -157,17 +157,17 @@ impl GroupCopy {
         };
         let Point { id, volumes, .. } = match history.save(new, &self.host, &roots, &|| false) {
             // The set-aside point has the same files.
-            Err(CopyError::NoRoom(_)) if !damaged.is_empty() => return lock(&self.deletions).go_on_without_point(),
+            Err(CopyError::NoRoom(_)) if !damaged.is_empty() => return self.deletions.lock().go_on_without_point(),
             saved => saved?,
         };
         tracing::info!(?volumes, point = id, follows_boot, "a point has the files that a cut deletes or replaces");
-        lock(&self.deletions).record_point(id)
+        self.deletions.lock().record_point(id)
     }
 
     /// True if cuts wait for the point from before a mass deletion.
     #[must_use]
     pub fn has_unsaved_deletion(&self) -> bool {
-        let is_due = lock(&self.deletions).find_unsaved().is_some();
+        let is_due = self.deletions.lock().find_unsaved().is_some();
         is_due && self.cut().is_some_and(|cut| cut.check_present().is_ok())
     }
 
@@ -180,19 +180,19 @@ impl GroupCopy {
         if !self.has_unsaved_deletion() {
             return Ok(());
         }
-        self.change_history(|history| self.catch_up_saving(history, &mut lock(&self.files)))
+        self.change_history(|history| self.catch_up_saving(history, &mut self.files.lock()))
     }
 
     /// The mass deletion that was going on at the last cut, once it has had its point.
     #[must_use]
     pub fn find_unfinished_deletion(&self) -> Option<UnfinishedDeletion> {
-        lock(&self.deletions).find_unfinished()
+        self.deletions.lock().find_unfinished()
     }
 
     /// True if the last cut is from the middle of a mass deletion, whose point was not given up.
     #[must_use]
     pub fn is_half_deleted(&self) -> bool {
-        let deletions = lock(&self.deletions);
+        let deletions = self.deletions.lock();
         deletions.is_under_way() && deletions.find_unfinished().is_none_or(|deletion| !deletion.point.is_empty())
     }
 
@@ -239,7 +239,7 @@ impl GroupCopy {
     /// # Errors
     /// The repository cannot be written.
     pub fn remove_points(&self, ids: &[String]) -> Result<(), CopyError> {
-        *lock(&self.shortage) = None;
+        *self.shortage.lock() = None;
         self.change_history(|history| history.remove(ids))
     }
 
@@ -248,10 +248,10 @@ impl GroupCopy {
     /// # Errors
     /// The repository cannot be written.
     pub fn remove_points_if_idle(&self, ids: &[String]) -> Result<(), CopyError> {
-        if matches!(self.history.try_lock(), Err(TryLockError::WouldBlock)) {
+        if self.history.is_locked() {
             return Ok(());
         }
-        *lock(&self.shortage) = None;
+        *self.shortage.lock() = None;
         self.change_history(|history| if self.is_pinned() { Ok(()) } else { history.remove(ids) })
     }
 
@@ -297,13 +297,13 @@ impl GroupCopy {
     /// The last trouble with the history.
     #[must_use]
     pub fn history_error(&self) -> Option<String> {
-        let error = lock(&self.history_error).clone();
+        let error = self.history_error.lock().clone();
         self.describe_skipped().into_iter().chain(error).reduce(|skipped, error| format!("{skipped}; {error}"))
     }
 
     /// Sets the trouble with the history, of which the sender learns with each cut.
     pub fn set_history_error(&self, error: Option<String>) {
-        *lock(&self.history_error) = error;
+        *self.history_error.lock() = error;
     }
 
     /// Deletes the group's folder if it has neither a copy nor a point.
@@ -311,7 +311,7 @@ impl GroupCopy {
     /// # Errors
     /// The folder cannot be read or deleted.
     pub fn delete_if_empty(&self) -> Result<(), CopyError> {
-        let (Ok(_stream), Ok(_history)) = (self.stream.try_lock(), self.history.try_lock()) else { return Ok(()) };
+        let (Some(_stream), Some(_history)) = (self.stream.try_lock(), self.history.try_lock()) else { return Ok(()) };
         if self.has_copy() || !self.points()?.is_empty() || self.folder.join(RESCUED).exists() {
             return Ok(());
         }
@@ -323,7 +323,7 @@ impl GroupCopy {
     /// # Errors
     /// The point is damaged or lacks one of them, or the receiver fails.
     pub fn send_point(&self, id: &str, volumes: &[VolumeName], channel: Channel) -> Result<(), CopyError> {
-        let _alone = lock(&self.history);
+        let _alone = self.history.lock();
         send_volumes(volumes, channel, |volume, emit| {
             self.create_folder()?;
             History::open(&self.history_folder())?.read(id, volume, emit)
@@ -363,7 +363,7 @@ impl GroupCopy {
         &self,
         change: impl FnOnce(&mut History) -> Result<T, CopyError>,
     ) -> Result<T, CopyError> {
-        let _alone = lock(&self.history);
+        let _alone = self.history.lock();
         self.create_folder()?;
         let mut history = History::open(&self.history_folder())?;
         let result = change(&mut history);

@@ -21,7 +21,7 @@ use super::journal::{JournalWriter, Record};
 use super::ledger::Ledger;
 use super::rehearsal::Rehearsal;
 use super::tally::Tally;
-use super::{CopiedRoot, Cut, GroupCopy, Member, StreamContext, lock};
+use super::{CopiedRoot, Cut, GroupCopy, Member, StreamContext};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
@@ -152,7 +152,7 @@ impl<'a> Receiver<'a> {
 
     fn take_commands(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
         self.reply(&Reply::Ready(self.copy.cut().map_or(0, |cut| cut.number)))?;
-        *lock(&self.copy.freeze_cause) = None;
+        *self.copy.freeze_cause.lock() = None;
         let mut payload = Vec::new();
         let mut receipt = None;
         for count in 1_u64.. {
@@ -170,19 +170,19 @@ impl<'a> Receiver<'a> {
                 Command::Clock(time) => receipt = Some(time),
                 Command::Commit(commit) => {
                     self.commit(commit)?;
-                    *lock(&self.copy.receipt) = receipt.take();
+                    *self.copy.receipt.lock() = receipt.take();
                     self.keep_saving(scope)?;
                 }
                 Command::Gap if self.number.is_some() => {
                     self.journal.mark_gap()?;
                     self.receipt_at_gap = receipt.take();
-                    self.counts_at_gap = lock(&self.copy.deletions).copy_counts();
+                    self.counts_at_gap = self.copy.deletions.lock().copy_counts();
                 }
                 Command::TailObstacle(obstacle) => {
                     self.knows_tails = true;
-                    *lock(&self.copy.tail_obstacle) = obstacle;
+                    *self.copy.tail_obstacle.lock() = obstacle;
                 }
-                Command::FreezeCause(cause) => *lock(&self.copy.freeze_cause) = cause,
+                Command::FreezeCause(cause) => *self.copy.freeze_cause.lock() = cause,
                 Command::Suspect => {
                     self.journal.forget_gap();
                     self.copy.mark_suspect()?;
@@ -200,7 +200,7 @@ impl<'a> Receiver<'a> {
                     self.reply(&Reply::Outline(summary.outline()))?;
                 }
                 Command::Fail(why) => {
-                    lock(&self.copy.deletions).demand_point()?;
+                    self.copy.deletions.lock().demand_point()?;
                     return Err(CopyError::Peer(why));
                 }
                 Command::Seal if self.number.is_some() => break,
@@ -224,7 +224,7 @@ impl<'a> Receiver<'a> {
         }
         let copy = self.copy;
         let context = self.context;
-        if self.saving.is_none() && lock(&copy.deletions).find_unsaved().is_some() {
+        if self.saving.is_none() && copy.deletions.lock().find_unsaved().is_some() {
             self.saving = Some(Builder::new().spawn_scoped(scope, || copy.release_cuts(context)).at(&copy.folder)?);
         }
         Ok(())
@@ -283,13 +283,13 @@ impl<'a> Receiver<'a> {
         if !self.journal.rewind_to_gap()? {
             return Ok(());
         }
-        lock(&self.copy.deletions).rewind(std::mem::take(&mut self.counts_at_gap));
+        self.copy.deletions.lock().rewind(std::mem::take(&mut self.counts_at_gap));
         self.prepare_commit()?;
         // The lag counts cuts alone. But a point that has the time of the last cut must not pass for this state.
         let at = last.at.plus(Duration::from_millis(1));
         tracing::info!(folder = ?self.copy.folder, cut = last.number, "keeps the writes since the last cut");
         self.store_cut(Cut { changed_at: at, at, ..last })?;
-        *lock(&self.copy.receipt) = self.receipt_at_gap;
+        *self.copy.receipt.lock() = self.receipt_at_gap;
         Ok(())
     }
 
@@ -304,7 +304,7 @@ impl<'a> Receiver<'a> {
         for (tally, root) in self.tallies.iter_mut().zip(self.roots) {
             tally.on_cut(root, self.copy);
         }
-        lock(&self.copy.deletions).on_cut(self.roots)?;
+        self.copy.deletions.lock().on_cut(self.roots)?;
         if self.first_cuts.is_empty() {
             return Ok(());
         }
@@ -320,8 +320,8 @@ impl<'a> Receiver<'a> {
             }
         }
         self.journal.commit(&cut)?;
-        *lock(&self.copy.home_boot) = self.context.home_boot().map(str::to_owned);
-        let mut ledger = lock(&self.copy.ledger);
+        *self.copy.home_boot.lock() = self.context.home_boot().map(str::to_owned);
+        let mut ledger = self.copy.ledger.lock();
         ledger.cut = Some(cut);
         ledger.unapplied.end = self.journal.length();
         Ok(())
@@ -336,18 +336,18 @@ impl<'a> Receiver<'a> {
         self.prepare_commit()?;
         self.is_saved = false;
         if !self.knows_tails {
-            *lock(&self.copy.tail_obstacle) = Some("its home runs an older version".to_owned());
+            *self.copy.tail_obstacle.lock() = Some("its home runs an older version".to_owned());
         }
 
         // No stream may change the copy under the token of another. The journal has no cut yet.
-        if self.number.is_none() && lock(&self.copy.ledger).token != self.token {
-            let ledger = lock(&self.copy.ledger).clone();
+        if self.number.is_none() && self.copy.ledger.lock().token != self.token {
+            let ledger = self.copy.ledger.lock().clone();
             self.copy.replace_ledger(Ledger { token: self.token, ..ledger })?;
         }
         if self.number != Some(number) {
             let checked_at = self.copy.cut().filter(|_| !is_checked).map_or(at, |last| last.checked_at);
             self.store_cut(Cut { number, changed_at: at, at, checked_at, bytes, members })?;
-        } else if let Some(cut) = &mut lock(&self.copy.ledger).cut {
+        } else if let Some(cut) = &mut self.copy.ledger.lock().cut {
             cut.at = at;
             cut.checked_at = if is_checked { at } else { cut.checked_at };
         }
@@ -357,9 +357,9 @@ impl<'a> Receiver<'a> {
         self.acknowledge(number)?;
 
         // While a point is being saved, the cuts wait in the journal.
-        let is_held = lock(&self.copy.deletions).holds_cuts() && self.journal.length() <= MAX_JOURNAL;
+        let is_held = self.copy.deletions.lock().holds_cuts() && self.journal.length() <= MAX_JOURNAL;
         if !is_held
-            && let Ok(mut files) = self.copy.files.try_lock()
+            && let Some(mut files) = self.copy.files.try_lock()
             && self.copy.catch_up(&mut files)?.is_none()
         {
             self.unapplied = Unapplied::default();
@@ -375,7 +375,7 @@ impl<'a> Receiver<'a> {
 
     /// Tells the sender that the copy has a cut. The home counts its writes as safe from then on.
     fn acknowledge(&mut self, number: u64) -> Result<(), CopyError> {
-        let ledger = lock(&self.copy.ledger);
+        let ledger = self.copy.ledger.lock();
         let has_cut = ledger.cut.as_ref().is_some_and(|cut| cut.number == number);
         let is_synced = self.journal.is_durable(ledger.unapplied.end);
         drop(ledger);
@@ -384,10 +384,10 @@ impl<'a> Receiver<'a> {
     }
 
     fn describe(&mut self, path: &Path, blocks: &Range<u32>, block_size: u64) -> Result<(), CopyError> {
-        if lock(&self.copy.deletions).holds_cuts() {
+        if self.copy.deletions.lock().holds_cuts() {
             return self.reply(&Reply::Held);
         }
-        let Ok(mut files) = self.copy.files.try_lock() else { return self.reply(&Reply::Held) };
+        let Some(mut files) = self.copy.files.try_lock() else { return self.reply(&Reply::Held) };
         if self.copy.catch_up(&mut files)?.is_some() {
             return self.reply(&Reply::Held);
         }
@@ -397,7 +397,7 @@ impl<'a> Receiver<'a> {
     }
 
     fn add_known(&mut self, token: u64, digests: Vec<u64>) {
-        let is_resumed = bind_to_boot(token).is_some_and(|token| lock(&self.copy.ledger).token == Some(token));
+        let is_resumed = bind_to_boot(token).is_some_and(|token| self.copy.ledger.lock().token == Some(token));
         if is_resumed && self.is_whole[self.selected] && self.known.len() < MAX_KNOWN {
             self.known.extend(digests);
         }

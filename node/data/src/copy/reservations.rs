@@ -6,7 +6,7 @@ use dunlin_gossip::model::UpdateId;
 
 use super::ledger::Ledger;
 use super::points::list_protected;
-use super::{Cut, DuePoint, GroupCopy, lock};
+use super::{Cut, DuePoint, GroupCopy};
 use crate::error::CopyError;
 use crate::history::{History, Point, PointKind};
 
@@ -36,15 +36,15 @@ impl GroupCopy {
     /// # Errors
     /// There is no whole cut.
     pub fn reserve_cut(&self, update: UpdateId) -> Result<(), CopyError> {
-        let mut reservations = lock(&self.reservations);
-        let Ledger { cut, epoch, unapplied, .. } = lock(&self.ledger).clone();
+        let mut reservations = self.reservations.lock();
+        let Ledger { cut, epoch, unapplied, .. } = self.ledger.lock().clone();
         let cut = cut.ok_or(CopyError::Incomplete)?;
         reservations.push_back(Reservation { update, cut, epoch, offset: unapplied.end });
         Ok(())
     }
 
     pub(super) fn has_reservations(&self) -> bool {
-        !lock(&self.reservations).is_empty()
+        !self.reservations.lock().is_empty()
     }
 
     /// Returns once all reserved cuts are points.
@@ -56,7 +56,7 @@ impl GroupCopy {
             return Ok(());
         }
         let result = self.change_history(|history| {
-            let mut files = lock(&self.files);
+            let mut files = self.files.lock();
             while self.has_reservations() {
                 let due = self.catch_up(&mut files)?;
                 self.save_due(history, due.unwrap_or(DuePoint::Reserved))?;
@@ -68,22 +68,22 @@ impl GroupCopy {
             tracing::warn!(folder = ?self.folder, %error, "cannot save the point from before an update");
             self.set_history_error(Some(error.to_string()));
             // Another thread may be saving the first reservation.
-            let _files = lock(&self.files);
-            lock(&self.reservations).clear();
+            let _files = self.files.lock();
+            self.reservations.lock().clear();
         }
         result
     }
 
     /// Saves the files as the point of the first reservation, unless its update has one.
     pub(super) fn save_first_reserved(&self, history: &mut History) -> Result<(), CopyError> {
-        let Some(Reservation { update, cut, .. }) = lock(&self.reservations).front().cloned() else { return Ok(()) };
+        let Some(Reservation { update, cut, .. }) = self.reservations.lock().front().cloned() else { return Ok(()) };
         let precedes_update = Some(update);
         if history.list_points()?.iter().all(|point| point.precedes_update != precedes_update) {
             cut.check_present()?;
             let new = Point { marks: cut.list_marks(), precedes_update, ..Point::new(cut.at, PointKind::Last) };
             history.save(new, &self.host, &list_protected(&cut), &|| false)?;
         }
-        lock(&self.reservations).pop_front();
+        self.reservations.lock().pop_front();
         Ok(())
     }
 }

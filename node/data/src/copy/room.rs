@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::damage::{DamagedFile, MAX_DAMAGED, name_files};
-use super::{GroupCopy, StreamContext, lock};
+use super::{GroupCopy, StreamContext};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::{Point, PointKind, Room};
 use crate::staging::{Staging, check_room};
@@ -25,11 +25,11 @@ impl GroupCopy {
     /// Saves an hourly point. A save that does not fit reads and writes much, so it is not repeated each minute.
     pub(super) fn save_hourly(&self) -> Result<Point, CopyError> {
         let room = Room::measure(&self.folder)?;
-        if lock(&self.shortage).is_some_and(|(at, free)| at.elapsed() < HOUR && room.free < free + room.margin) {
+        if self.shortage.lock().is_some_and(|(at, free)| at.elapsed() < HOUR && room.free < free + room.margin) {
             return Err(CopyError::NoRoom(self.history_folder()));
         }
         let saved = self.save_point(PointKind::Hourly);
-        *lock(&self.shortage) = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
+        *self.shortage.lock() = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
         saved
     }
 
@@ -45,10 +45,10 @@ impl GroupCopy {
 
     /// Saves the point that cuts wait for. They go on without it if it does not fit, or is a precaution that fails.
     pub(super) fn release_cuts(&self, context: &dyn StreamContext) -> Result<(), CopyError> {
-        let has_damage = !lock(&self.deletions).find_reasons().damaged.is_empty();
+        let has_damage = !self.deletions.lock().find_reasons().damaged.is_empty();
         let saved = self.save_making_room(context, || self.save_before_deletion());
         // A mass deletion may have joined a precaution during the save.
-        let is_precaution = lock(&self.deletions).find_reasons().is_precaution;
+        let is_precaution = self.deletions.lock().find_reasons().is_precaution;
         match saved {
             Ok(()) if has_damage => context.on_damage(),
             Ok(()) => {}
@@ -101,9 +101,9 @@ impl GroupCopy {
 
     /// Gives up the point that cuts wait for, unless the good version of a damaged file would be lost with it.
     pub(super) fn skip_point(&self, cause: CopyError) -> Result<(), CopyError> {
-        let _files = lock(&self.files);
-        let Some(before) = lock(&self.deletions).find_unsaved() else { return Ok(()) };
-        let reasons = lock(&self.deletions).find_reasons();
+        let _files = self.files.lock();
+        let Some(before) = self.deletions.lock().find_unsaved() else { return Ok(()) };
+        let reasons = self.deletions.lock().find_reasons();
         if reasons.damaged.len() >= MAX_DAMAGED {
             return Err(CopyError::HoldsGoodVersion(name_files(&reasons.damaged), cause.into()));
         }
@@ -116,7 +116,7 @@ impl GroupCopy {
                 return Err(CopyError::HoldsGoodVersion(name_files(&reasons.damaged), error.into()));
             }
         }
-        lock(&self.deletions).go_on_without_point()
+        self.deletions.lock().go_on_without_point()
     }
 
     fn record_skipped(&self, occasion: &str, cause: &CopyError) -> Result<(), CopyError> {

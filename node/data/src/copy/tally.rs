@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use dunlin_gossip::hash::hash64;
 
 use super::deletions::{Amount, FILE_WEIGHT};
-use super::{CopiedRoot, GroupCopy, lock};
+use super::{CopiedRoot, GroupCopy};
 use crate::error::CopyError;
 use crate::staging::Staging;
 use crate::tree::{Entry, rebase, remove_below};
@@ -49,7 +49,7 @@ impl Tally {
         match change {
             Command::Remove(path) => {
                 let was_written = self.written.contains_key(&(PathBuf::from(path.clone()), None));
-                lock(&copy.deletions).undo_write(&root.name, self.forget_writes(path.as_ref()));
+                copy.deletions.lock().undo_write(&root.name, self.forget_writes(path.as_ref()));
                 remove_below(&mut self.truncated, path.as_ref());
                 if !self.removed.insert(digest(path.as_ref())) {
                     return Ok(());
@@ -58,13 +58,13 @@ impl Tally {
                 let found = self.find(path.as_ref(), staging)?;
                 let amount = found.map(|entry| Amount::measure(&entry, &root.staging, |_| false)).transpose()?;
                 if amount.is_some() || !was_written {
-                    lock(&copy.deletions).on_removal(&root.name, amount, &lock(&copy.ledger));
+                    copy.deletions.lock().on_removal(&root.name, amount, &copy.ledger.lock());
                 }
             }
             Command::Rename { from, to } => {
                 self.renames.push((from.clone().into(), to.clone().into()));
                 self.removed.clear();
-                lock(&copy.deletions).on_write(&root.name, 1, 0);
+                copy.deletions.lock().on_write(&root.name, 1, 0);
             }
             Command::Open(path, _) | Command::HardLink { path, .. } => {
                 self.open = path.clone().into();
@@ -78,13 +78,13 @@ impl Tally {
                 // A removal changes the time of its folder.
                 let files = u64::from(!matches!(change, Command::Open(_, Kind::Folder)));
                 if self.record_write(None, files * FILE_WEIGHT) {
-                    lock(&copy.deletions).on_write(&root.name, files, 0);
+                    copy.deletions.lock().on_write(&root.name, files, 0);
                 }
             }
             Command::Write { offset, .. } | Command::WritePacked { offset, .. }
                 if self.record_write(Some(*offset), change.count_written()) =>
             {
-                lock(&copy.deletions).on_write(&root.name, 0, change.count_written());
+                copy.deletions.lock().on_write(&root.name, 0, change.count_written());
             }
             _ => {}
         }
@@ -132,7 +132,7 @@ impl Tally {
     pub(super) fn on_cut(&mut self, root: &CopiedRoot, copy: &GroupCopy) {
         for (path, loss) in std::mem::take(&mut self.truncated) {
             self.counted.insert(digest(&path));
-            lock(&copy.deletions).on_removal(&root.name, Some(loss), &lock(&copy.ledger));
+            copy.deletions.lock().on_removal(&root.name, Some(loss), &copy.ledger.lock());
         }
         self.written.clear();
         self.removed = HashSet::new();

@@ -17,7 +17,7 @@ impl GroupCopy {
 
     /// Works as if the home had confirmed the last cut for an hour.
     pub(crate) fn let_files_rest(&self) {
-        lock(&self.ledger).cut.as_mut().unwrap().at.0 += 3_600_000;
+        self.ledger.lock().cut.as_mut().unwrap().at.0 += 3_600_000;
     }
 
     /// Keeps further cuts in the journal, as the saving of a point does.
@@ -110,8 +110,8 @@ impl Crashed {
     /// Applies the journal up to an offset, and reopens the copy.
     fn crash_at(&mut self, offset: u64) {
         let copy = &self.hosts.group_copy;
-        let end = lock(&copy.ledger).unapplied.end;
-        lock(&copy.ledger).unapplied.end = offset;
+        let end = copy.ledger.lock().unapplied.end;
+        copy.ledger.lock().unapplied.end = offset;
         copy.apply_journal();
         // A barrier has stored the shortened end.
         let mut stored: Ledger = serde_json::from_slice(&fs::read(copy.folder.join(STATE)).unwrap()).unwrap();

@@ -4,8 +4,8 @@
 //! and replaces it if it is missing or damaged.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -201,7 +201,7 @@ impl<'a> Index<'a> {
         if blob.kind == BlobType::Data || !self.repository.location.is_remote {
             return self.open(blob, &self.repository.read(DATA, pack, Some(blob.offset.into()..blob.end()))?);
         }
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if !cache.contains_key(&blob.pack) {
             if cache.values().map(Vec::len).sum::<usize>() > MAX_CACHED {
                 cache.clear();

@@ -10,10 +10,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dunlin_atomic_file::ignore_missing;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Sender;
@@ -233,7 +233,7 @@ impl Sender {
     pub(super) fn rewrite_log(&mut self, number: u64) -> Result<(), CopyError> {
         // The thread of a stream that has been replaced must not replace the log of its successor.
         static REPLACING: Mutex<()> = Mutex::new(());
-        let _alone = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = REPLACING.lock();
         self.progress.advance(0)?;
 
         let Some(log) = &mut self.resume_log else { return Ok(()) };

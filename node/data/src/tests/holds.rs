@@ -1,6 +1,6 @@
 //! Tests whom a cut throttles or freezes.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::file_systems::{mount_new, with_file_system};
 use super::*;
@@ -25,7 +25,7 @@ impl<F: FnMut(Option<&Hold>) + Send> Writers for Scripted<F> {
     }
 
     fn hold(&mut self, hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
-        self.holds.lock().unwrap().push(hold.clone());
+        self.holds.lock().push(hold.clone());
         self.hold = Some(hold.clone());
         Ok(Some(Instant::now()))
     }
@@ -59,7 +59,7 @@ fn writer_that_never_pauses_is_throttled_and_not_frozen() {
         });
         assert_eq!(make_cut(&mut sender).proof, Some(Proof::Rest));
         hosts.assert_same();
-        assert_eq!(holds.lock().unwrap().last(), Some(&Hold::Throttle));
+        assert_eq!(holds.lock().last(), Some(&Hold::Throttle));
         assert_eq!(read_freeze_cause(hosts, &mut sender), None);
     });
 }
@@ -76,7 +76,7 @@ fn writer_that_no_throttle_stops_is_frozen_only_once_the_patience_is_over() {
         for _ in 0..4 {
             assert_eq!(sender.cut().unwrap().moment, None);
         }
-        assert!(!holds.lock().unwrap().contains(&Hold::FreezeAll));
+        assert!(!holds.lock().contains(&Hold::FreezeAll));
 
         sender.patience = Duration::ZERO;
         assert_eq!(make_cut(&mut sender).proof, Some(Proof::Standstill));
@@ -137,7 +137,7 @@ fn mapping_gets_its_own_process_frozen_only_if_it_is_large() {
 
         let _large = MappedFile::new(&write_blocks(&hosts.path("original/table"), 600));
         make_cut(&mut sender);
-        assert_eq!(holds.lock().unwrap().last(), Some(&Hold::Freeze([std::process::id()].into())));
+        assert_eq!(holds.lock().last(), Some(&Hold::Freeze([std::process::id()].into())));
         assert!(read_freeze_cause(hosts, &mut sender).unwrap().ends_with("table\" for writing"));
     });
 }
@@ -189,7 +189,7 @@ impl Writers for Closing {
     }
 
     fn release(&mut self) -> bool {
-        if let Some((_, path)) = self.0.lock().unwrap().take() {
+        if let Some((_, path)) = self.0.lock().take() {
             // The child of another test may have inherited the mapping, which would delay its own event.
             File::options().write(true).open(path).unwrap();
         }
@@ -206,7 +206,7 @@ fn cut_has_a_mapped_write_whose_file_was_being_closed() {
         make_cut(&mut sender);
 
         let file = File::options().read(true).write(true).open(hosts.path("original/table")).unwrap();
-        closing.lock().unwrap().insert((MappedFile::new(&file), hosts.path("original/table"))).0.write(0, b"cause");
+        closing.lock().insert((MappedFile::new(&file), hosts.path("original/table"))).0.write(0, b"cause");
         drop(file);
         fs::write(hosts.path("original/log"), "effect").unwrap();
         make_cut(&mut sender);

@@ -4,9 +4,9 @@ use std::ffi::OsStr;
 use std::fs::Permissions;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
+use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
@@ -84,7 +84,7 @@ impl Writers for Load {
     }
 
     fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         *state = LoadState { is_frozen: true, frozen: describe(&self.root), freezes: state.freezes + 1 };
         // Each other freeze ends somewhere in its round.
         let left = if state.freezes % 2 == 1 { Duration::from_micros(state.freezes * 67 % 600) } else { FREEZE_LIMIT };
@@ -92,7 +92,7 @@ impl Writers for Load {
     }
 
     fn release(&mut self) -> bool {
-        self.state.lock().unwrap().is_frozen = false;
+        self.state.lock().is_frozen = false;
         true
     }
 }
@@ -110,7 +110,7 @@ impl Load {
             scope.spawn(|| {
                 let mut left = 2_000;
                 while left > 0 && !is_done.load(Ordering::Relaxed) {
-                    let state = self.state.lock().unwrap();
+                    let state = self.state.lock();
                     if !state.is_frozen {
                         let _may_fail = change(&self.root, &mut rng);
                     }
@@ -153,7 +153,7 @@ fn run(seed: u64) -> Result<(), CopyError> {
     }
     for _ in 0..4 {
         if !load.run_during(rng.random(), || try_cut(&mut sender))?.is_empty {
-            assert_eq!(hosts.describe_copy(), load.state.lock().unwrap().frozen, "seed {seed}");
+            assert_eq!(hosts.describe_copy(), load.state.lock().frozen, "seed {seed}");
         }
         if rng.random_bool(0.2) {
             let_stamps_settle();

@@ -68,14 +68,14 @@ impl Shared {
         let shared = Arc::clone(self);
         let find = move || {
             let dirs = &shared.engine.dirs;
-            let unknown = dirs.allocs().filter(|alloc| shared.table().kind(*alloc).is_none());
+            let unknown = dirs.allocs().filter(|alloc| shared.table.lock().kind(*alloc).is_none());
             Ok(unknown.filter(|alloc| dirs.has_container_files(*alloc)).collect::<Vec<_>>())
         };
         for alloc in blocking(find).await.unwrap_or_default() {
             if !self.engine.lacks_containers(alloc).await {
                 continue;
             }
-            let new = self.table().forget_unknown_container(alloc);
+            let new = self.table.lock().forget_unknown_container(alloc);
             if let Some(task) = new {
                 tracing::info!(%alloc, "deletes the configs and secrets of a container that is gone");
                 self.spawn_task(task);

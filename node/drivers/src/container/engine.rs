@@ -41,7 +41,7 @@ mod warnings;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -61,6 +61,7 @@ use futures_util::StreamExt;
 pub use logins::Login;
 pub(crate) use logins::verify_logins;
 pub use lookup::LOOKUP_TIMEOUT;
+use parking_lot::Mutex;
 pub(crate) use progress::list_pulled;
 use pulls::Pulls;
 use tokio::sync::{Semaphore, watch};
@@ -226,13 +227,8 @@ impl Engine {
         }
     }
 
-    fn last_ping(&self) -> MutexGuard<'_, PingState> {
-        // A poisoned lock is safe to use: each field is valid by itself.
-        self.last_ping.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn client(&self) -> Result<Docker, StartFailure> {
-        self.last_ping().client.clone().ok_or(StartFailure::NoDriver)
+        self.last_ping.lock().client.clone().ok_or(StartFailure::NoDriver)
     }
 
     /// Pings the engine and returns true if it is available. A known engine stays available after one timeout.
@@ -246,7 +242,7 @@ impl Engine {
             self.connect(known.as_ref()).await
         });
         let pinged = pinged.await;
-        let mut bridge = self.last_ping().bridge;
+        let mut bridge = self.last_ping.lock().bridge;
         if let Ok(Ok(client)) = &pinged {
             let is_new = known.as_ref().is_none_or(|known| known.client_version() != client.client_version());
             if is_new {
@@ -257,7 +253,7 @@ impl Engine {
                 bridge = found.or_else(|| bridge.map(|(address, _)| address)).map(|address| (address, Instant::now()));
             }
         }
-        let mut last_ping = self.last_ping();
+        let mut last_ping = self.last_ping.lock();
         let (client, silent) = match pinged {
             Ok(answer) => (answer.ok(), false),
             Err(_) if !last_ping.silent => (known, true),
@@ -276,7 +272,7 @@ impl Engine {
 
     /// True if the last ping timed out.
     pub(crate) fn is_silent(&self) -> bool {
-        self.last_ping().silent
+        self.last_ping.lock().silent
     }
 
     pub(crate) fn has_unix_socket(&self) -> bool {
@@ -284,7 +280,7 @@ impl Engine {
     }
 
     pub(crate) fn bridge(&self) -> Option<IpAddr> {
-        self.last_ping().bridge.map(|(address, _)| address)
+        self.last_ping.lock().bridge.map(|(address, _)| address)
     }
 
     /// Starts a created container.

@@ -9,8 +9,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
@@ -19,6 +19,7 @@ use dunlin_core::contract::StartSpec;
 use dunlin_core::view::mounts::is_within;
 use dunlin_data::{ControlGroup, FREEZE_LIMIT, Hold, Writers};
 use dunlin_gossip::model::{AllocId, VolumeName};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
@@ -101,7 +102,7 @@ pub(crate) struct Starting<'a>(&'a Freezes, Activity);
 
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
-        let mut recent = self.0.recent_starts();
+        let mut recent = self.0.recent_starts.lock();
         let number = self.0.ended.fetch_add(1, Ordering::SeqCst);
         if let Activity::Start(alloc) = self.1 {
             recent.insert(number, alloc);
@@ -109,18 +110,13 @@ impl Drop for Starting<'_> {
         if recent.len() > RECENT_STARTS {
             recent.pop_first();
         }
-        self.0.starting().remove(&self.1);
+        self.0.starting.lock().remove(&self.1);
     }
 }
 
 impl Freezes {
-    fn starting(&self) -> MutexGuard<'_, BTreeMap<Activity, BTreeSet<VolumeName>>> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn count_start(&self, spec: &StartSpec) -> Starting<'_> {
-        let mut all = self.starting();
+        let mut all = self.starting.lock();
         // A removal whose end is unknown has failed if its volume is used again.
         all.retain(|activity, _| !matches!(activity, Activity::Removal(name, _) if spec.data.contains(name)));
         all.insert(Activity::Start(spec.alloc), spec.data.clone());
@@ -135,41 +131,33 @@ impl Freezes {
     /// Prevents cuts of a volume that is being deleted. The standby would keep half of it as its last state.
     pub(crate) fn count_removal(&self, name: VolumeName) -> Starting<'_> {
         let now = Instant::now();
-        self.starting().insert(Activity::Removal(name.clone(), now), [name.clone()].into());
+        self.starting.lock().insert(Activity::Removal(name.clone(), now), [name.clone()].into());
         Starting(self, Activity::Removal(name, now))
     }
 
     /// True while a container is being started with one of these roots, or one is being deleted.
     fn is_starting(&self, roots: &BTreeSet<VolumeName>) -> bool {
-        let mut all = self.starting();
+        let mut all = self.starting.lock();
         all.retain(|activity, _| !matches!(activity, Activity::Removal(_, since) if since.elapsed() > REMOVAL_LIMIT));
         all.values().flatten().any(|name| roots.iter().any(|root| is_within(&name.0, &root.0)))
-    }
-
-    fn recent_starts(&self) -> MutexGuard<'_, BTreeMap<u64, AllocId>> {
-        self.recent_starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The allocations that have started since `before` activities had ended. None if a volume was deleted since, or
     /// a start is forgotten.
     fn list_starts_since(&self, before: u64) -> Option<Vec<AllocId>> {
-        let recent = self.recent_starts();
+        let recent = self.recent_starts.lock();
         (before..self.ended.load(Ordering::SeqCst)).map(|number| recent.get(&number).copied()).collect()
-    }
-
-    fn long_pause_end(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.long_pause_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The most time that a long pause in progress can still take.
     pub(crate) fn long_pause_left(&self) -> Duration {
-        self.long_pause_end().map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
+        self.long_pause_end.lock().map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
     }
 
     /// True if a long pause may be why a health check that began then has failed. That holds for each service of this
     /// host, because its check may need a paused one.
     pub(crate) fn excuses_check(&self, began: Instant) -> bool {
-        self.long_pause_end().is_some_and(|end| began < end + CATCH_UP)
+        self.long_pause_end.lock().is_some_and(|end| began < end + CATCH_UP)
     }
 
     /// Waits for the end of a freeze. No other begins while the result lives. None if this node makes no cuts.
@@ -380,7 +368,7 @@ impl Writers for Containers {
         self.turn = Some(turn);
         let began = Instant::now();
         if self.limit > FREEZE_LIMIT {
-            *self.engine.freezes.long_pause_end() = Some(began + self.limit);
+            *self.engine.freezes.long_pause_end.lock() = Some(began + self.limit);
         }
         Ok(self.ask(request.as_bytes()).then_some(began))
     }
@@ -389,7 +377,7 @@ impl Writers for Containers {
         self.frozen = None;
         let has_held = self.turn.is_none() || self.ask(&[0]);
         if self.limit > FREEZE_LIMIT {
-            *self.engine.freezes.long_pause_end() = Some(Instant::now());
+            *self.engine.freezes.long_pause_end.lock() = Some(Instant::now());
         }
         self.turn = None;
         let freezes = &self.engine.freezes;
@@ -425,7 +413,7 @@ mod tests {
         assert!(!freezes.excuses_check(began));
 
         let end = began + Duration::from_secs(10);
-        *freezes.long_pause_end() = Some(end);
+        *freezes.long_pause_end.lock() = Some(end);
         assert!(freezes.excuses_check(began));
         assert!(!freezes.excuses_check(end + CATCH_UP));
     }

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_gossip::model::AllocId;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -70,8 +71,7 @@ type WatchTable = BTreeMap<AllocId, (String, watch::Receiver<Option<MainProcess>
 impl Watches {
     /// The watches that have not ended.
     fn lock(&self) -> MutexGuard<'_, WatchTable> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         table.retain(|_, (_, process)| process.has_changed().is_ok());
         table
     }

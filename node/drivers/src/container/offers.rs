@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, SystemInfo, Volume};
@@ -20,6 +20,7 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, BranchId, GroupId, Lineage, MoveId, MovedData, VolumeName};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::calls::{call, describe_error, status};
@@ -192,7 +193,7 @@ fn check_nested(roots: &MovedData, nested: &[VolumeName]) -> Result<(), MoveFail
 /// have returned to a snapshot.
 fn recall_lineage(file: &mut OfferedData, branch: BranchId) {
     static OFFERED: Mutex<BTreeMap<VolumeName, Lineage>> = Mutex::new(BTreeMap::new());
-    let mut offered = OFFERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut offered = OFFERED.lock();
     let last = offered.entry(file.name.clone()).or_default();
     if file.mark.is_none() && last.ends_on(branch) {
         file.lineage.clone_from(last);

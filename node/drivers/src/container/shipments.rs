@@ -7,7 +7,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Component, Path};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dunlin_atomic_file::ignore_missing;
 use dunlin_core::access::folders;
@@ -19,6 +19,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_images::files::{self, PackedEntry, PackedKind};
 use dunlin_images::{Digest, Store};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::engine::Engine;
 use super::implicit::{Watchlist, provide_copy};
@@ -53,7 +54,7 @@ impl Engine {
 /// Takes the lock for writing a shared copy or a seeded folder. Several replicas may start at once.
 pub(super) fn lock_writes() -> MutexGuard<'static, ()> {
     static WRITING: Mutex<()> = Mutex::new(());
-    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+    WRITING.lock()
 }
 
 fn unpack(dirs: &AllocDirs, watchlist: &Watchlist, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{MutexGuard, PoisonError};
 
 use bollard::Docker;
 use bollard::errors::Error;
@@ -255,11 +254,6 @@ impl Engine {
         Ok(())
     }
 
-    fn new_volumes(&self) -> MutexGuard<'_, NewVolumes> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        self.new_volumes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Checks a start's mounts and writes its shipped files. Returns the spec with the mounts that the engine gets.
     pub(crate) async fn prepare_mounts(&self, docker: &Docker, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
         for name in &spec.data {
@@ -351,7 +345,7 @@ impl Engine {
         match call(docker.inspect_volume(&name.0)).await {
             Ok(found) if has_data && is_made_by_holder(&found).await => Some(self.mark_missing(&name).await),
             Ok(found) => {
-                if let Some(starts) = self.new_volumes().get_mut(&name.0) {
+                if let Some(starts) = self.new_volumes.lock().get_mut(&name.0) {
                     starts.insert(spec.alloc);
                 }
                 (!volume.external && differs(&found, volume)).then(|| {
@@ -374,7 +368,7 @@ impl Engine {
             Err(_) => {
                 // Track only local volumes for cleanup. Removing another driver's may delete older data on a server.
                 if is_own {
-                    self.new_volumes().entry(name.0).or_default().insert(spec.alloc);
+                    self.new_volumes.lock().entry(name.0).or_default().insert(spec.alloc);
                 }
                 None
             }
@@ -384,7 +378,7 @@ impl Engine {
     /// Records that an allocation no longer uses its new volumes. Returns those that no other start uses.
     pub(crate) fn release_new_volumes(&self, alloc: AllocId) -> Vec<String> {
         let mut vacant = Vec::new();
-        self.new_volumes().retain(|name, starts| {
+        self.new_volumes.lock().retain(|name, starts| {
             let was_last = starts.remove(&alloc) && starts.is_empty();
             if was_last {
                 vacant.push(name.clone());
@@ -397,7 +391,7 @@ impl Engine {
     /// Finishes a start. If it failed, removes its new volumes: their home is released too, so they would be orphaned.
     pub(crate) async fn finish_start(&self, alloc: AllocId, runs: bool) {
         if runs {
-            self.new_volumes().retain(|_, starts| !starts.contains(&alloc));
+            self.new_volumes.lock().retain(|_, starts| !starts.contains(&alloc));
         }
         for volume in self.release_new_volumes(alloc) {
             if let Err(why) = self.remove_volume(&volume).await {

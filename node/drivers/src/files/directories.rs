@@ -31,7 +31,7 @@ impl AllocDirs {
 
     /// Creates the directory of a process's attempt, and links the allocation to its replica's directory.
     pub(crate) fn make_linked(&self, alloc: AllocId, attempt: u32, replica: &str) -> io::Result<PathBuf> {
-        let _lock = self.lock_changes();
+        let _lock = self.changing.lock();
         if !self.has_private_directory(alloc) {
             self.link(alloc, replica)?;
         }
@@ -41,7 +41,7 @@ impl AllocDirs {
     /// Moves a `work` directory of an older release to the replica, so that it survives the next update. The running
     /// process keeps its current directory, and the old path still leads there.
     pub(crate) fn adopt_directory(&self, ProcessAttempt { alloc, spec, .. }: &ProcessAttempt) -> io::Result<()> {
-        let _lock = self.lock_changes();
+        let _lock = self.changing.lock();
         if self.has_private_directory(*alloc) {
             let directory = self.replica_directory(&spec.replica);
             if directory.exists() {
@@ -68,7 +68,7 @@ impl AllocDirs {
     pub(crate) fn remove_directories(&self, replicas: &[String]) -> io::Result<()> {
         let mut results = Vec::new();
         if !replicas.is_empty() {
-            let _lock = self.lock_changes();
+            let _lock = self.changing.lock();
             for replica in self.idle_directories().iter().filter(|idle| replicas.contains(idle)) {
                 results.push(self.discard(replica));
             }

@@ -19,7 +19,7 @@ use std::fs;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_data::ControlGroup;
@@ -27,6 +27,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::kill;
 use nix::unistd::{Pid, setsid};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::control::Control;
@@ -117,7 +118,7 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         guard.serve_clients()?;
     }
     // The engine may have a helper in the frozen group.
-    *lock(&guard.pause) = Pause::Impossible;
+    *guard.pause.lock() = Pause::Impossible;
     fs::remove_dir_all(dir)
 }
 
@@ -128,18 +129,13 @@ fn check_spec(spec: &GuardSpec) -> Result<(), String> {
     if spec.lease <= lease::now() { Err("its lease was over before it could start".to_owned()) } else { Ok(()) }
 }
 
-fn lock(pause: &Mutex<Pause>) -> MutexGuard<'_, Pause> {
-    // A poisoned lock is safe to use: a panic leaves the state in which the container is killed.
-    pause.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Guard {
     fn start(spec: GuardSpec, control: Control) -> io::Result<Self> {
         let pause = Arc::new(Mutex::new(if spec.pauses { Pause::Possible(None) } else { Pause::Impossible }));
         let container = spec.container.clone();
         let shared = Arc::clone(&pause);
         let watchdog = LeaseWatchdog::start_with(spec.lease, move |lease| {
-            let mut pause = lock(&shared);
+            let mut pause = shared.lock();
             // The expiry is read again under the lock, because a `Resume` may have come since the watchdog woke.
             let must_kill = lease.is_expired() && !pause.enforce();
             drop(pause);
@@ -163,7 +159,7 @@ impl Guard {
 
     /// True if the container has been paused, and not resumed.
     fn is_paused(&self) -> bool {
-        self.died_at.is_some() || lock(&self.pause).has_begun()
+        self.died_at.is_some() || self.pause.lock().has_begun()
     }
 
     fn status(&self) -> Reply {
@@ -180,7 +176,7 @@ impl Guard {
         let main = found.iter().find_map(|pid| Identity::of(*pid).ok());
         self.main = main.filter(|_| found.iter().all(may_kill));
         self.is_engine_done |= self.main.is_some();
-        if let (Some(main), Pause::Possible(group @ None)) = (&self.main, &mut *lock(&self.pause)) {
+        if let (Some(main), Pause::Possible(group @ None)) = (&self.main, &mut *self.pause.lock()) {
             // Without its group, the container is killed instead.
             *group = ControlGroup::find(main.pid, &self.container).ok();
         }
@@ -191,7 +187,7 @@ impl Guard {
         if !self.is_stopping && !self.watchdog.is_expired() {
             return self.is_dismissed;
         }
-        if !self.is_stopping && !self.is_dismissed && lock(&self.pause).enforce() {
+        if !self.is_stopping && !self.is_dismissed && self.pause.lock().enforce() {
             return false;
         }
         if kill_container(&self.container) {
@@ -201,7 +197,7 @@ impl Guard {
         }
         if self.is_paused() && !self.is_stopping && !self.is_dismissed {
             // The engine may have a helper in the frozen group.
-            *lock(&self.pause) = Pause::Impossible;
+            *self.pause.lock() = Pause::Impossible;
             return self.died_at.get_or_insert_with(Instant::now).elapsed() >= RESTART_WINDOW;
         }
         let late = u64::try_from(LATE_START_WINDOW.as_nanos()).unwrap_or(u64::MAX);
@@ -230,7 +226,7 @@ impl Guard {
     }
 
     fn handle_request(&mut self, request: Request) {
-        let mut pause = lock(&self.pause);
+        let mut pause = self.pause.lock();
         match request {
             // The agent has confirmed that no takeover was chosen. A request that was delayed beyond its own deadline
             // proves that no longer, so it thaws nothing.

@@ -1,7 +1,7 @@
 //! Talks to an ACME server (RFC 8555). Any node can finish an order from its URL, at whichever step it stands.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
@@ -15,6 +15,7 @@ use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeStatus, ChallengeType,
     Error, ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use ureq::http::{Request, Response};
 
@@ -104,12 +105,12 @@ impl Transport {
         };
         let (head, body) = answer.map_err(fail)?.into_parts();
         let seconds = head.headers.get("retry-after").and_then(|value| value.to_str().ok()?.parse().ok());
-        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner) = seconds.map(Duration::from_secs);
+        *self.retry_after.lock() = seconds.map(Duration::from_secs);
         Ok(Response::from_parts(head, body.into_with_config().limit(MAX_ANSWER).read_to_vec().map_err(fail)?))
     }
 
     fn retry_after(&self) -> Option<Duration> {
-        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.retry_after.lock()
     }
 
     fn wait<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {

@@ -1,9 +1,10 @@
 //! TLS towards clients, with the certificate that their name asks for, and towards servers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use dunlin_routes::HostName;
+use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
@@ -37,11 +38,11 @@ impl Certificates {
                 by_name.insert(name.clone(), LazyKey { identity: Arc::clone(identity), parsed: OnceLock::new() });
             }
         }
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = by_name;
+        *self.0.write() = by_name;
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Arc<CertifiedKey>> {
-        let by_name = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let by_name = self.0.read();
         let LazyKey { identity, parsed } = find_by_name(&by_name, name)?;
         parsed.get_or_init(|| parse(identity)).clone()
     }
@@ -79,12 +80,12 @@ static OUTSIDE: RwLock<OutsideTrust> = RwLock::new(OutsideTrust { private_ca: No
 
 pub(crate) fn set_private_ca(pem: Option<&str>) {
     let private_ca = pem.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
-    *OUTSIDE.write().unwrap_or_else(PoisonError::into_inner) = OutsideTrust { private_ca, config: OnceLock::new() };
+    *OUTSIDE.write() = OutsideTrust { private_ca, config: OnceLock::new() };
 }
 
 /// The connector for a server whose certificate the host must trust, unless the private CA has signed it.
 pub(crate) fn connect_to_outside() -> Result<TlsConnector, Error> {
-    let trust = OUTSIDE.read().unwrap_or_else(PoisonError::into_inner);
+    let trust = OUTSIDE.read();
     let config = trust.config.get_or_init(|| dunlin_certs::web::configure_tls(trust.private_ca.as_slice()));
     config.clone().map(TlsConnector::from)
 }

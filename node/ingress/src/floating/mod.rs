@@ -16,7 +16,7 @@ use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::net::UnixStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use dunlin_gossip::id::NodeId;
@@ -26,6 +26,7 @@ use dunlin_network::floating::Change;
 use dunlin_network::{NetworkMap, Pools};
 pub use hook::TIMEOUT as HOOK_TIMEOUT;
 pub use kernel::remove_all;
+use parking_lot::Mutex;
 use runner::Runner;
 
 /// The agent's side of the elections. The thread calls these methods.
@@ -84,7 +85,7 @@ impl Elections {
 
     /// Passes a map that the firewall has applied, or has failed to apply.
     pub fn follow(&self, map: &Arc<NetworkMap>, has_rules: bool) {
-        let mut mailbox = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mailbox = self.mailbox.lock();
         mailbox.newest = Some(Arc::clone(map));
         if has_rules {
             mailbox.applied = Some(Arc::clone(map));

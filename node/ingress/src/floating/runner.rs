@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
@@ -18,6 +18,7 @@ use dunlin_netlink::Socket;
 use dunlin_network::Pools;
 use dunlin_network::floating::{Change, Effect, Election, FloatingPlan, Input, Mac, ReleaseReason};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::Mutex;
 
 use super::hook::{self, Owner};
 use super::link::Link;
@@ -98,7 +99,7 @@ impl<'a> Runner<'a> {
             if matches!(alarm.read(&mut [0; 256]), Ok(0)) {
                 return;
             }
-            let mail = std::mem::take(&mut *mailbox.lock().unwrap_or_else(PoisonError::into_inner));
+            let mail = std::mem::take(&mut *mailbox.lock());
             self.follow(mail);
             if self.survey_at.is_some_and(|at| at <= clock::now()) {
                 self.survey();

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
@@ -17,6 +17,7 @@ use dunlin_network::{Host, IngressMap, NetworkMap, Pools};
 use dunlin_test_host::skip_test;
 use dunlin_test_host::wait::until;
 use nix::sched::{CloneFlags, setns, unshare};
+use parking_lot::Mutex;
 
 use super::{Elections, Observer, remove_all};
 
@@ -67,17 +68,17 @@ impl Observer for Log {
     fn finish_requests_to(&self, _: Vec<IpAddr>) {}
 
     fn report(&self, statuses: &BTreeMap<IpAddr, FloatingStatus>, changes: &[(IpAddr, Change)]) -> bool {
-        self.changes.lock().unwrap().extend(changes.iter().map(|(_, change)| *change));
-        *self.status.lock().unwrap() = statuses.values().next().cloned();
+        self.changes.lock().extend(changes.iter().map(|(_, change)| *change));
+        *self.status.lock() = statuses.values().next().cloned();
         true
     }
 
     fn forget_flows_from(&self, _pool: Pools, entry: Ipv4Addr) {
-        self.forgotten.lock().unwrap().push(entry.into());
+        self.forgotten.lock().push(entry.into());
     }
 
     fn release_flows_to(&self, address: IpAddr) {
-        self.forgotten.lock().unwrap().push(address);
+        self.forgotten.lock().push(address);
     }
 
     fn report_crash(&self) {}
@@ -190,7 +191,7 @@ impl Lan {
     }
 
     fn status(&self, n: usize) -> Option<FloatingStatus> {
-        self.hosts[n].log.status.lock().unwrap().clone()
+        self.hosts[n].log.status.lock().clone()
     }
 
     fn wait(&self, what: &str, condition: impl Fn() -> bool) {
@@ -223,8 +224,8 @@ fn other_host_takes_over_from_an_unplugged_owner_and_updates_the_router() {
         lan.switch.run(&format!("ip link set v{} nomaster", owner + 1));
         lan.wait("the takeover", || lan.status(other) == Some(FloatingStatus::Owner));
         let log = &lan.hosts[other].log;
-        assert_eq!(log.changes.lock().unwrap().last(), Some(&Change::Taken(TakeReason::OwnerIsSilent)));
-        assert!(log.forgotten.lock().unwrap().contains(&[10, 176, owner as u8 + 1, 1].into()));
+        assert_eq!(log.changes.lock().last(), Some(&Change::Taken(TakeReason::OwnerIsSilent)));
+        assert!(log.forgotten.lock().contains(&[10, 176, owner as u8 + 1, 1].into()));
         let entry = || lan.router.run(&format!("ip neighbour show {}", lan.address(FLOATING)));
         lan.wait("the router's entry", || entry().contains(&format!("02:00:00:00:00:0{}", other + 1)));
         lan.reach(other);
@@ -254,7 +255,7 @@ fn address_survives_a_restart_and_is_never_the_hosts_own() {
             }
         });
         assert_eq!(lan.elect().0, owner);
-        assert_eq!(*lan.hosts[owner].log.changes.lock().unwrap(), []);
+        assert_eq!(*lan.hosts[owner].log.changes.lock(), []);
 
         lan.hosts[owner].elections = None;
         lan.hosts[owner].net.enter(remove_all).unwrap();
@@ -277,8 +278,8 @@ fn drained_owner_hands_over_and_a_removed_address_leaves_the_host() {
         lan.map.ingress.ownership.drained.insert(id(owner));
         lan.publish();
         lan.wait("the handover", || lan.status(other).is_some() && lan.status(owner).is_none());
-        assert_eq!(lan.hosts[other].log.changes.lock().unwrap().last(), Some(&Change::Taken(TakeReason::HandedOver)));
-        assert!(lan.hosts[owner].log.forgotten.lock().unwrap().contains(&lan.address(FLOATING)));
+        assert_eq!(lan.hosts[other].log.changes.lock().last(), Some(&Change::Taken(TakeReason::HandedOver)));
+        assert!(lan.hosts[owner].log.forgotten.lock().contains(&lan.address(FLOATING)));
 
         lan.map.ingress.ownership.addresses.clear();
         lan.publish();

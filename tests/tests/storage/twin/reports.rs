@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsRawFd as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::site::Machine;
 use nix::sys::socket;
+use parking_lot::Mutex;
 
 /// The values of the aspect `rows`, which compares what a start has found with what was acknowledged before.
 pub(super) const ALL_KEPT: &str = "all are kept";
@@ -76,34 +77,34 @@ impl Reports {
 
     /// The number of starts of all services so far.
     pub(super) fn count_starts(&self) -> usize {
-        self.runs.lock().unwrap().len()
+        self.runs.lock().len()
     }
 
     /// The rows that a service's newest run has acknowledged since a time. A run among the `old_starts` has none.
     pub(super) fn count_rows(&self, service: &str, old_starts: usize, since: Instant) -> usize {
-        let runs = self.runs.lock().unwrap();
+        let runs = self.runs.lock();
         let newest = runs[old_starts..].iter().rfind(|run| run.service == service);
         newest.map_or(0, |run| run.rows.iter().rev().take_while(|(_, arrival)| *arrival > since).count())
     }
 
     /// The number of lines with this aspect that the test has not taken yet.
     pub(super) fn count_lines(&self, wanted: &str) -> usize {
-        self.runs.lock().unwrap().iter().flat_map(|run| &run.seen).filter(|(aspect, _)| aspect == wanted).count()
+        self.runs.lock().iter().flat_map(|run| &run.seen).filter(|(aspect, _)| aspect == wanted).count()
     }
 
     pub(super) fn find_host_of_last_start(&self) -> IpAddr {
-        self.runs.lock().unwrap().last().expect("a service has started").host
+        self.runs.lock().last().expect("a service has started").host
     }
 
     pub(super) fn set_busy(&self, is_busy: bool) {
-        for run in self.runs.lock().unwrap().iter_mut() {
+        for run in self.runs.lock().iter_mut() {
             let _may_have_ended = run.connection.write_all(if is_busy { b"busy\n" } else { b"calm\n" });
         }
     }
 
     /// Returns all that was reported since the last call, with the aspects `starts` and `rows`.
     pub(super) fn take_observations(&self) -> Observations {
-        let mut runs = self.runs.lock().unwrap();
+        let mut runs = self.runs.lock();
         let mut observations = Observations::new();
         let mut add = |service: &str, aspect: &str, value: &str| {
             observations.entry((service.to_owned(), aspect.to_owned())).or_default().insert(value.to_owned());
@@ -135,10 +136,9 @@ impl Drop for Reports {
     /// Ends the threads. A host that loses its power closes no connection.
     fn drop(&mut self) {
         let _best_effort = socket::shutdown(self.listener.as_raw_fd(), socket::Shutdown::Both);
-        if let Ok(runs) = self.runs.lock() {
-            for run in runs.iter() {
-                let _may_have_ended = run.connection.shutdown(Shutdown::Both);
-            }
+        let runs = self.runs.lock();
+        for run in runs.iter() {
+            let _may_have_ended = run.connection.shutdown(Shutdown::Both);
         }
     }
 }
@@ -147,13 +147,13 @@ fn record_run(connection: TcpStream, host: IpAddr, runs: &Mutex<Vec<Run>>) {
     let mut lines = BufReader::new(connection.try_clone().unwrap()).lines().map_while(Result::ok);
     let Some(service) = lines.next() else { return };
     let index = {
-        let mut runs = runs.lock().unwrap();
+        let mut runs = runs.lock();
         runs.push(Run { service, host, connection, found: None, rows: vec![], seen: vec![], is_start_taken: false });
         runs.len() - 1
     };
 
     for line in lines {
-        let run = &mut runs.lock().unwrap()[index];
+        let run = &mut runs.lock()[index];
         let (aspect, value) = line.split_once(": ").unwrap_or((&line, ""));
         match (aspect, value.parse()) {
             ("found", Ok(row)) => run.found = Some(row),

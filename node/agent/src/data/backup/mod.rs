@@ -20,7 +20,7 @@ mod state;
 mod traffic;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use access::{Access, Opened};
@@ -29,6 +29,7 @@ use dunlin_core::contract::{AgentRejection, BackupRejection, Rejection, Reply, R
 use dunlin_core::data::backup::schedule;
 use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -99,7 +100,7 @@ pub(crate) struct Turns(Mutex<BTreeMap<Work, Arc<Semaphore>>>);
 impl Turns {
     fn of(&self, work: Work) -> Arc<Semaphore> {
         let permits = if matches!(work, Work::Upload(_)) { MAX_UPLOADS } else { 1 };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         Arc::clone(all.entry(work).or_insert_with(|| Arc::new(Semaphore::new(permits))))
     }
 }

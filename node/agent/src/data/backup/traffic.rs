@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::BackupTransfer;
 use dunlin_core::view::View;
 use dunlin_data::{Permit, Storage};
 use dunlin_gossip::id::NodeId;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::{Failure, POLL};
@@ -24,10 +25,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(105);
 const LAST_OF_PERMIT: Duration = Duration::from_secs(15);
 /// A shorter silence of uploads may come from the buffers of a slow link.
 const LONG_SILENCE: Duration = Duration::from_secs(30);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Counts the uploads to a bucket that have more than one piece.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,14 +94,14 @@ impl Traffic {
     fn find(&self, location: &str, node: Option<NodeId>) -> Arc<Mutex<Flow>> {
         let row = BackupTransfer { target: location.to_owned(), ..BackupTransfer::default() };
         let create = || Arc::new(Mutex::new(Flow { row, ..Flow::default() }));
-        Arc::clone(lock(&self.0).entry((location.to_owned(), node)).or_insert_with(create))
+        Arc::clone(self.0.lock().entry((location.to_owned(), node)).or_insert_with(create))
     }
 
     /// Applies the names and limits of the targets, also to uploads that run.
     pub(super) fn configure(&self, view: &View) {
         for (name, target) in view.backup_targets() {
             let flow = self.find(&target.location, target.node);
-            let mut flow = lock(&flow);
+            let mut flow = flow.lock();
             flow.row.target.clone_from(name);
             flow.limit = target.upload_limit;
         }
@@ -112,14 +109,14 @@ impl Traffic {
 
     pub(super) fn open(&self, location: &str, node: Option<NodeId>) -> Arc<Meter> {
         let flow = self.find(location, node);
-        lock(&flow).open_meters += 1;
+        flow.lock().open_meters += 1;
         Arc::new(Meter { flow, permit: Arc::default() })
     }
 
     pub(super) fn list(&self, node: &str) -> Vec<BackupTransfer> {
         let mut rows = Vec::new();
-        for flow in lock(&self.0).values() {
-            let flow = lock(flow);
+        for flow in self.0.lock().values() {
+            let flow = flow.lock();
             let stalled_ms = match flow.progressed_at {
                 Some(at) if flow.open_requests > 0 => at.elapsed().as_millis() as u64,
                 _ => 0,
@@ -139,7 +136,7 @@ pub(super) struct Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        let mut flow = lock(&self.flow);
+        let mut flow = self.flow.lock();
         flow.open_meters -= 1;
         if flow.open_meters == 0 {
             flow.row.pending_bytes = 0;
@@ -150,16 +147,16 @@ impl Drop for Meter {
 
 impl Meter {
     pub(super) fn announce(&self, bytes: u64) {
-        lock(&self.flow).row.pending_bytes += bytes;
+        self.flow.lock().row.pending_bytes += bytes;
     }
 
     /// Blocks until the limit allows a piece, and counts it. Fails if the permit has ended.
     pub(super) fn admit(&self, bytes: usize) -> io::Result<()> {
-        let pause = lock(&self.flow).reserve(bytes as u64, Instant::now());
+        let pause = self.flow.lock().reserve(bytes as u64, Instant::now());
         std::thread::sleep(pause);
         self.permit.check()?;
 
-        let mut flow = lock(&self.flow);
+        let mut flow = self.flow.lock();
         flow.row.sent_bytes += bytes as u64;
         flow.row.pending_bytes = flow.row.pending_bytes.saturating_sub(bytes as u64);
         flow.progressed_at = Some(Instant::now());
@@ -167,14 +164,14 @@ impl Meter {
     }
 
     pub(super) fn count_received(&self, bytes: usize) {
-        let mut flow = lock(&self.flow);
+        let mut flow = self.flow.lock();
         flow.row.received_bytes += bytes as u64;
         flow.progressed_at = Some(Instant::now());
     }
 
     /// Records an attempt that has failed after these admitted bytes.
     pub(super) fn record_failure(&self, sent: usize, error: &io::Error) {
-        let mut flow = lock(&self.flow);
+        let mut flow = self.flow.lock();
         flow.row.sent_bytes -= sent as u64;
         flow.row.pending_bytes += sent as u64;
         flow.row.error = Some(error.to_string());
@@ -182,7 +179,7 @@ impl Meter {
 
     /// Counts a request as open while it runs.
     pub(super) fn track<T>(&self, request: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let mut flow = lock(&self.flow);
+        let mut flow = self.flow.lock();
         if flow.open_requests == 0 {
             flow.progressed_at = Some(Instant::now());
         }
@@ -191,7 +188,7 @@ impl Meter {
 
         let result = request();
 
-        let mut flow = lock(&self.flow);
+        let mut flow = self.flow.lock();
         flow.open_requests -= 1;
         if result.is_ok() {
             flow.progressed_at = Some(Instant::now());
@@ -214,7 +211,7 @@ impl Meter {
     }
 
     pub(super) fn count_large_upload(&self, count: impl FnOnce(&mut LargeUploads)) {
-        count(&mut lock(&self.flow).large_uploads);
+        count(&mut self.flow.lock().large_uploads);
     }
 
     /// Returns once this node's large uploads hang. The lock is small, so its renewals may still succeed.
@@ -222,7 +219,7 @@ impl Meter {
         let mut silences = Silences::default();
         loop {
             sleep(POLL).await;
-            let uploads = lock(&self.flow).large_uploads;
+            let uploads = self.flow.lock().large_uploads;
             if silences.observe(uploads) >= ANSWER_TIMEOUT {
                 return self.give_up("it takes no large upload in time");
             }
@@ -231,7 +228,7 @@ impl Meter {
 
     /// Stops all requests. The last error says more than `guess`, if there is one.
     fn give_up(&self, guess: &str) -> Failure {
-        let error = lock(&self.flow).row.error.clone();
+        let error = self.flow.lock().row.error.clone();
         self.permit.revoke();
         Failure(format!("the target fails: {}", error.as_deref().unwrap_or(guess)))
     }

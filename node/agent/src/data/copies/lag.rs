@@ -1,10 +1,11 @@
 //! Measures at a group's home how far its copy is behind.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataGroup, GroupId, MovedData};
+use parking_lot::Mutex;
 
 use crate::run::Agent;
 
@@ -24,16 +25,16 @@ impl LastCut {
     }
 
     pub(super) fn record(&self, moment: Instant) {
-        *self.moment.lock().unwrap_or_else(PoisonError::into_inner) = Some(moment);
+        *self.moment.lock() = Some(moment);
     }
 
     /// True if the standby has all writes from before a moment.
     pub(super) fn includes(&self, moment: Instant) -> bool {
-        *self.moment.lock().unwrap_or_else(PoisonError::into_inner) >= Some(moment)
+        *self.moment.lock() >= Some(moment)
     }
 
     fn age(&self) -> Option<Duration> {
-        self.moment.lock().unwrap_or_else(PoisonError::into_inner).map(|moment| moment.elapsed())
+        self.moment.lock().map(|moment| moment.elapsed())
     }
 }
 

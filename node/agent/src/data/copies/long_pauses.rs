@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_data::{CutOutcome, Original, name_file_system};
+use parking_lot::Mutex;
 
 use super::feed::FREEZE_SHARE;
 
@@ -31,18 +32,13 @@ impl LongPauses {
         Self(Arc::new(Mutex::new(Times { due_at: now + MAX_LAG, takes_requests_from: now })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Times> {
-        // A poisoned lock is safe to use: each time is valid by itself.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn due_at(&self) -> Instant {
-        self.lock().due_at
+        self.0.lock().due_at
     }
 
     /// Records that a backup or a user waits for a cut.
     pub(super) fn request(&self, now: Instant) {
-        let mut times = self.lock();
+        let mut times = self.0.lock();
         if times.takes_requests_from <= now {
             times.due_at = now;
         }
@@ -50,18 +46,18 @@ impl LongPauses {
 
     /// Prevents a long pause until the copy is behind again.
     pub(super) fn record_quick_cut(&self, now: Instant) {
-        let mut times = self.lock();
+        let mut times = self.0.lock();
         times.due_at = times.due_at.max(now + MAX_LAG);
     }
 
     fn record_success(&self, now: Instant) {
-        *self.lock() = Times { due_at: now + INTERVAL, takes_requests_from: now + REQUEST_GAP };
+        *self.0.lock() = Times { due_at: now + INTERVAL, takes_requests_from: now + REQUEST_GAP };
     }
 
     /// Keeps the pauses that yield no cut within the share of all freezes.
     pub(super) fn record_failure(&self, frozen_for: Duration, now: Instant) {
         let retry_at = now + (frozen_for * FREEZE_SHARE).max(MAX_LAG);
-        *self.lock() = Times { due_at: retry_at, takes_requests_from: retry_at };
+        *self.0.lock() = Times { due_at: retry_at, takes_requests_from: retry_at };
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_core::contract::{CopyReport, Input, MoveFailure, SetAsidePoint, StuckCopy};
@@ -11,6 +11,7 @@ use dunlin_core::data::copies::{Goal, UPKEEP, find_unlisted};
 use dunlin_data::{CopyError, GroupCopy};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::model::{ChangedFiles, GroupId};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -83,7 +84,7 @@ impl Copier {
         let folder = self.folder.join(group.to_string());
         let host = self.host.clone();
         let open = move || {
-            let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut open = OPEN.lock();
             if let Some(slot) = open.get(&folder) {
                 return Ok(slot.clone());
             }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stderr};
-use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{BackupTransfer, ListBackupTransfers};
+use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::render::bytes;
@@ -74,9 +74,7 @@ pub(super) fn with_traffic<T>(client: &Client, target: &str, title: &str, work: 
                     eprintln!("{text}");
                     super::remark("  the last attempt: ", tally.find_error());
                 }
-                if let Ok(mut line) = line.lock() {
-                    *line = text;
-                }
+                *line.lock() = text;
             }
             if over.recv_timeout(POLL) != Err(RecvTimeoutError::Timeout) {
                 return;
@@ -86,7 +84,7 @@ pub(super) fn with_traffic<T>(client: &Client, target: &str, title: &str, work: 
     std::thread::scope(|scope| {
         scope.spawn(watch);
         let _at_work = at_work;
-        with_progress(|| line.lock().map(|line| line.clone()).unwrap_or_default(), work)
+        with_progress(|| line.lock().clone(), work)
     })
 }
 

@@ -1,10 +1,11 @@
 //! The allocations of the followed replicas, shared by their readers, so that many cost the agent no more than one.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{AllocationRow, Topic};
+use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::command::watch::Watch;
@@ -26,7 +27,7 @@ impl AllocationCache {
     /// Returns allocations that were requested after `since`.
     pub(super) fn fetch_since(&self, since: Instant) -> Rows {
         // The lock is held during the request, so that the other readers reuse its response.
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let (watch, last) = &mut *state;
         if let Some((_, rows)) = last.as_ref().filter(|(requested_at, _)| *requested_at > since) {
             return rows.clone();

@@ -4,13 +4,14 @@
 //! they arrive, and the viewer sorts them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_api::log_frames::FrameKind;
 use dunlin_api::{Closer, ReadTimedLogs};
 use dunlin_host::clock::wall_nanos;
+use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 use super::format::describe_restart;
@@ -115,12 +116,8 @@ struct StopState {
 }
 
 impl StopSignal {
-    fn lock(&self) -> MutexGuard<'_, StopState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn stop(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_stopped = true;
         if let Some(open) = state.open.take() {
             open.close();
@@ -130,15 +127,16 @@ impl StopSignal {
 
     /// Sets the response that a stop must close. Returns false if the stop has come already.
     fn watch(&self, open: Option<Closer>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.open = open.filter(|_| !state.is_stopped);
         !state.is_stopped
     }
 
     /// Waits for `pause`. Returns false at once if the reader is stopped.
     fn sleep(&self, pause: Duration) -> bool {
-        let waited = self.changed.wait_timeout_while(self.lock(), pause, |state| !state.is_stopped);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_stopped
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| !state.is_stopped, pause);
+        !state.is_stopped
     }
 }
 

@@ -4,8 +4,9 @@
 //! holds the others back only for [`LIVE_DELAY`].
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 /// How long a new line waits for older ones of other logs. A node looks for a process's output every 100 ms.
 const LIVE_DELAY: Duration = Duration::from_millis(250);
@@ -110,20 +111,17 @@ impl<T> Merger<T> {
         Self { queues: Mutex::new(queues), has_items: Condvar::new(), has_room: Condvar::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Queue<T>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds items of one log, whose order must never fall. Blocks while that log is far ahead of the consumer.
     pub(super) fn push(&self, log: usize, batch: Vec<Ordered<T>>, progress: Progress) {
-        let waited = self.has_room.wait_while(self.lock(), |queues| queues[log].is_full());
-        waited.unwrap_or_else(PoisonError::into_inner)[log].push(batch, progress, Instant::now());
+        let mut queues = self.queues.lock();
+        self.has_room.wait_while(&mut queues, |queues| queues[log].is_full());
+        queues[log].push(batch, progress, Instant::now());
         self.has_items.notify_one();
     }
 
     /// Waits for the next items. None once all logs have ended.
     pub(super) fn take(&self) -> Option<Vec<Ordered<T>>> {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         loop {
             let ready = take_ready(&mut queues, Instant::now());
             if !ready.is_empty() {
@@ -133,11 +131,11 @@ impl<T> Merger<T> {
             if queues.iter().all(|queue| queue.progress == Progress::Ended) {
                 return None;
             }
-            queues = if queues.iter().all(|queue| queue.items.is_empty()) {
-                self.has_items.wait(queues).unwrap_or_else(PoisonError::into_inner)
+            if queues.iter().all(|queue| queue.items.is_empty()) {
+                self.has_items.wait(&mut queues);
             } else {
-                self.has_items.wait_timeout(queues, CHECK_INTERVAL).unwrap_or_else(PoisonError::into_inner).0
-            };
+                self.has_items.wait_for(&mut queues, CHECK_INTERVAL);
+            }
         }
     }
 }

@@ -12,12 +12,13 @@ pub(super) mod view;
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use dunlin_sim::cli::{Notice, Outcome, ProgressCounters, RunOptions};
 use dunlin_sim::scenario::is_compose;
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use self::estimate::{Estimate, extrapolate_seeds, format_progress, warn_of_memory};
@@ -160,7 +161,7 @@ pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, watch: &ProgressCounte
     let begin = Instant::now();
     let estimate = Mutex::new(Estimate::default());
     let text = || {
-        let mut estimate = estimate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut estimate = estimate.lock();
         progress_line(watch, &mut estimate, seeds, jobs, begin.elapsed().as_secs_f64())
     };
     progress::with_logged_progress(text, work)

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use dunlin_sim::bench::sweep::{SizeRow, Sweep, SweepOptions, sweep};
 use dunlin_sim::cli::ProgressCounters;
+use parking_lot::Mutex;
 
 use crate::args::SimSweep;
 use crate::command::{CommandResult, sim};
@@ -30,11 +30,10 @@ pub(in crate::command) fn run(args: &SimSweep) -> CommandResult {
     let size = Mutex::new(Size::default());
     let begin = Instant::now();
     let passed = || begin.elapsed().as_secs_f64();
-    let progress_text =
-        || progress_line(&options, *size.lock().unwrap_or_else(PoisonError::into_inner), &watch, passed());
+    let progress_text = || progress_line(&options, *size.lock(), &watch, passed());
     let begins = |nodes, so_far: &Sweep| {
         let now = Size { nodes, passed: passed(), past_ms: watch.past_ms() };
-        *size.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        *size.lock() = now;
         // Save the results so far, in case the next size is too large for this machine. The final write reports errors.
         if let Some(folder) = args.report.as_ref().filter(|_| !so_far.rows.is_empty()) {
             let _ignored = write(folder, so_far);

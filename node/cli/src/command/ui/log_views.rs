@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_api::ReadLogs;
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::http;
@@ -47,19 +47,15 @@ impl LogViews {
     pub(super) fn stream(&self, client: &Client, to: &mut impl Write) -> io::Result<()> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (follower, lines) = LogFollower::new(client);
-        self.lock().insert(id, follower);
+        self.followers.lock().insert(id, follower);
         let outcome = send_lines(id, &lines, to);
-        self.lock().remove(&id);
+        self.followers.lock().remove(&id);
         outcome
     }
 
     /// Sets the sources of a view. Returns false if the view is closed.
     pub(super) fn select(&self, Selection { view, sources }: Selection) -> bool {
-        self.lock().get_mut(&view).map(|follower| follower.set_sources(sources)).is_some()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, LogFollower>> {
-        self.followers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.followers.lock().get_mut(&view).map(|follower| follower.set_sources(sources)).is_some()
     }
 }
 

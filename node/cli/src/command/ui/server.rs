@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Endpoint as _, FollowChanges, StartRestore, default_timeout_ms};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::access::{Access, generate_secret, is_same_origin};
@@ -65,7 +66,7 @@ impl Server {
     pub(super) fn create_link(&self) -> Result<String, Failure> {
         let token = generate_secret()?;
         let link = format!("http://127.0.0.1:{}/#login={token}", self.port);
-        self.access().set_link(token, Instant::now());
+        self.access.lock().set_link(token, Instant::now());
         Ok(link)
     }
 
@@ -83,10 +84,6 @@ impl Server {
                 Err(_) => std::thread::sleep(ACCEPT_PAUSE),
             }
         }
-    }
-
-    fn access(&self) -> MutexGuard<'_, Access> {
-        self.access.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn answer(&self, browser: &mut TcpStream) -> io::Result<()> {
@@ -107,13 +104,13 @@ impl Server {
             return http::send(browser, 200, content_type, text);
         }
         if (request.method.as_str(), request.path()) == ("POST", "/login") {
-            let session = self.access().redeem_link(&String::from_utf8_lossy(&request.body), Instant::now());
+            let session = self.access.lock().redeem_link(&String::from_utf8_lossy(&request.body), Instant::now());
             return match session {
                 Some(session) => send_json(browser, 200, &json!({ "session": session })),
                 None => send_error(browser, 401, "this link has been used or has expired"),
             };
         }
-        if !self.access().is_logged_in(request.header("authorization")) {
+        if !self.access.lock().is_logged_in(request.header("authorization")) {
             return send_error(browser, 401, "this browser is not logged in");
         }
         match Route::of(&request.method, request.path()) {

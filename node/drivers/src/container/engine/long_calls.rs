@@ -87,7 +87,7 @@ mod tests {
         let resolvers = Arc::new(Resolvers::new("d"));
         let engine = Engine::new(cluster, node, String::new(), Vec::new(), resolvers, dirs, Default::default());
         let docker = Docker::connect_with_unix(dir.path().to_str().unwrap(), 30, API_DEFAULT_VERSION).unwrap();
-        engine.last_ping().client = Some(docker.clone());
+        engine.last_ping.lock().client = Some(docker.clone());
         assert_eq!(engine.long_call(&docker, async |docker| Ok(docker.timeout())).await.unwrap(), LONG_CALL);
 
         let mut copying = pin!(engine.while_engine_answers(Duration::ZERO, pending::<Result<(), Error>>()));
@@ -95,7 +95,7 @@ mod tests {
             timeout(Duration::from_millis(20), &mut copying).await.is_err(),
             "the call outlasts the normal timeout"
         );
-        engine.last_ping().client = None;
+        engine.last_ping.lock().client = None;
         assert!(matches!(copying.await, Err(Error::RequestTimeoutError)));
     }
 }

@@ -50,7 +50,7 @@ fn serve<S: Read + Write + Send + 'static>(
             // Closing a socket with unread bytes would reset the connection.
             let length = lines.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let _client_left = io::copy(&mut reader.take(length.unwrap_or(0)), &mut io::sink());
-            requests.lock().unwrap().push(lines[0].clone());
+            requests.lock().push(lines[0].clone());
             let (status, headers, body) = answer(&lines.join("\n"));
             let body = body.to_string();
             let head =
@@ -147,7 +147,7 @@ fn login(registry: &str) -> Login {
 }
 
 fn count(log: &Log, start: &str, part: &str) -> usize {
-    log.lock().unwrap().iter().filter(|line| line.starts_with(start) && line.contains(part)).count()
+    log.lock().iter().filter(|line| line.starts_with(start) && line.contains(part)).count()
 }
 
 #[tokio::test]
@@ -309,7 +309,7 @@ async fn engine_that_is_upgraded_between_two_pings_gets_its_new_version_of_the_a
     let version = Arc::new(Mutex::new("1.41"));
     let offered = Arc::clone(&version);
     let answer = move |request: &str| {
-        let version = *offered.lock().unwrap();
+        let version = *offered.lock();
         let is_refused = request.starts_with("GET /v1.") && !request.contains(version);
         (if is_refused { 400 } else { 200 }, format!("api-version: {version}\r\n"), json!({"DockerRootDir": version}))
     };
@@ -322,7 +322,7 @@ async fn engine_that_is_upgraded_between_two_pings_gets_its_new_version_of_the_a
     let engine = Engine::new(ClusterId([1; 16]), NodeId([2; 16]), host, Vec::new(), resolvers, dirs, PublishOn::Auto);
 
     for next in ["1.41", "1.44", "1.43"] {
-        *version.lock().unwrap() = next;
+        *version.lock() = next;
         assert!(engine.ping(CALL_TIMEOUT).await);
         assert_eq!(engine.describe().await.unwrap().root_dir.as_deref(), Some(next));
     }

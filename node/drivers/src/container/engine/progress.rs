@@ -1,13 +1,14 @@
 //! Measures the progress of pulls, and reports it to the core while a start or a fetch waits for one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dunlin_core::contract::DriverEvent;
 use dunlin_core::images::Reference;
 use dunlin_core::images::stored::{StoredImage, files_of, is_files_name};
 use dunlin_gossip::model::{AllocId, ImagePull, PullStage, Workload};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -53,13 +54,8 @@ impl Default for Meter {
 }
 
 impl Meter {
-    fn lock(&self) -> MutexGuard<'_, Reading> {
-        // A poisoned lock is safe to use: each field is valid by itself.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set_source(&self, source: Source) {
-        self.lock().source = source;
+        self.0.lock().source = source;
     }
 }
 
@@ -84,14 +80,9 @@ impl Reading {
 pub(super) struct Meters(Mutex<BTreeMap<String, Weak<Meter>>>);
 
 impl Meters {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Weak<Meter>>> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The meter of an image's pull. It exists for as long as somebody holds it.
     pub(super) fn open(&self, image: &str) -> Arc<Meter> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, meter| meter.strong_count() > 0);
         let meter = all.get(image).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(image.to_owned(), Arc::downgrade(&meter));
@@ -102,8 +93,8 @@ impl Meters {
 impl Engine {
     /// The progress of an image's pull, and the time since it last changed. None if the image is not being pulled.
     pub(super) fn measure_pull(&self, image: &str) -> Option<(ImagePull, Duration)> {
-        let meter = self.pulls.meters.lock().get(&with_default_tag(image))?.upgrade()?;
-        let mut reading = meter.lock();
+        let meter = self.pulls.meters.0.lock().get(&with_default_tag(image))?.upgrade()?;
+        let mut reading = meter.0.lock();
         let pull = match reading.source {
             Source::Queue => reading.record(PullStage::Queued, 0, 0, self.pulls.queue.activity()),
             Source::Registry { done_bytes, total_bytes } => {
@@ -174,7 +165,7 @@ mod tests {
     #[test]
     fn pull_advances_only_once_bytes_arrive() {
         let meter = Meter::default();
-        let mut reading = meter.lock();
+        let mut reading = meter.0.lock();
         assert!(!reading.record(PullStage::Queued, 0, 0, 7).is_advancing);
         assert!(!reading.record(PullStage::Receiving, 0, 0, 0).is_advancing, "the registry may be down");
         assert!(reading.record(PullStage::Receiving, 1, 9, 0).is_advancing);
@@ -185,7 +176,7 @@ mod tests {
     #[test]
     fn queued_pull_advances_with_those_before_it() {
         let meter = Meter::default();
-        let mut reading = meter.lock();
+        let mut reading = meter.0.lock();
         reading.record(PullStage::Queued, 0, 0, 7);
         assert!(reading.record(PullStage::Queued, 0, 0, 8).is_advancing);
     }

@@ -2,7 +2,7 @@
 //! It is cancelled once no service needs its image.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bollard::Docker;
 use bollard::errors::Error;
@@ -13,6 +13,7 @@ use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_gossip::model::Workload;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -67,8 +68,7 @@ impl Pulls {
 
     /// The jobs that have not ended.
     fn pending(&self) -> MutexGuard<'_, Pending> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         pending.retain(|_, end| !end.is_closed());
         pending
     }

@@ -1,7 +1,6 @@
 //! The warnings with which the engine creates a container, such as that it has discarded a limit.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 
 use dunlin_core::contract::NodeEvent;
 use dunlin_gossip::model::ServiceKey;
@@ -17,7 +16,7 @@ const MAX_FOREIGN_TEXT: usize = 240;
 /// Passes each warning on once for each service, however often its containers are created.
 #[derive(Debug)]
 pub(super) struct Warnings {
-    seen: std::sync::Mutex<BTreeSet<(ServiceKey, String)>>,
+    seen: parking_lot::Mutex<BTreeSet<(ServiceKey, String)>>,
     sender: mpsc::Sender<NodeEvent>,
     receiver: Mutex<mpsc::Receiver<NodeEvent>>,
 }
@@ -25,12 +24,11 @@ pub(super) struct Warnings {
 impl Warnings {
     pub(super) fn new() -> Self {
         let (sender, receiver) = mpsc::channel(MAX_WARNINGS);
-        Self { seen: std::sync::Mutex::default(), sender, receiver: Mutex::new(receiver) }
+        Self { seen: parking_lot::Mutex::default(), sender, receiver: Mutex::new(receiver) }
     }
 
     pub(super) fn record(&self, service: &ServiceKey, warnings: &[String]) {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if seen.len() >= MAX_WARNINGS {
             seen.clear();
         }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bollard::Docker;
 use bollard::errors::Error;
@@ -15,6 +14,7 @@ use bollard::query_parameters::{
 };
 use dunlin_gossip::model::{FaultKind, VolumeName};
 use futures_util::TryStreamExt as _;
+use parking_lot::Mutex;
 
 use crate::container::calls::{call, describe_error, status};
 use crate::container::engine::Engine;
@@ -52,7 +52,7 @@ pub(super) struct Holders {
 
 impl Holders {
     pub(super) fn set_wanted(&self, volumes: BTreeSet<VolumeName>) {
-        *self.wanted.lock().unwrap_or_else(PoisonError::into_inner) = Some(volumes);
+        *self.wanted.lock() = Some(volumes);
     }
 }
 
@@ -72,7 +72,7 @@ impl Engine {
     pub(super) async fn update_holders(&self, docker: &Docker) -> bool {
         let holders = &self.implicit.holders;
         let _changing = holders.changing.lock().await;
-        let wanted = holders.wanted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let wanted = holders.wanted.lock().clone();
         let Some(wanted) = wanted else { return true };
         if wanted.is_empty() && holders.are_absent.load(Ordering::Relaxed) {
             return true;

@@ -8,7 +8,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dunlin_atomic_file::ignore_missing;
@@ -18,6 +17,7 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{AllocId, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::copies;
@@ -105,7 +105,7 @@ impl Watchlist {
     }
 
     fn with_entries<T>(&self, work: impl FnOnce(&mut Entries) -> io::Result<T>) -> io::Result<T> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         match &mut *entries {
             Some(entries) => work(entries),
             unread @ None => work(unread.insert(self.load()?)),
@@ -157,7 +157,7 @@ impl Watchlist {
 
     /// False if the list is known to be empty. This function does not block.
     pub(super) fn may_have_work(&self) -> bool {
-        !self.entries.try_lock().is_ok_and(|entries| entries.as_ref().is_some_and(BTreeMap::is_empty))
+        !self.entries.try_lock().is_some_and(|entries| entries.as_ref().is_some_and(BTreeMap::is_empty))
     }
 
     pub(super) fn select(&self, is_selected: impl Fn(&Entry) -> bool) -> io::Result<Vec<Entry>> {

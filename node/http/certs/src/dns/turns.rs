@@ -1,7 +1,8 @@
 //! Makes the challenges that share a TXT record take turns: a domain and its wildcard, or names with one alias.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::{LOOK_PAUSE, TTL, web_apis};
 
@@ -47,7 +48,7 @@ impl Turn {
     }
 
     fn try_take(certificate: &str, record: &str, now: Instant) -> Option<Self> {
-        let mut challenges = CHALLENGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut challenges = CHALLENGES.lock();
         // The core paces the attempts of one certificate, and an open order keeps its value.
         challenges.retain(|it| it.is_recent(now) && it.certificate != certificate);
         if challenges.iter().any(|it| it.blocks(record)) {
@@ -60,7 +61,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut challenges = CHALLENGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut challenges = CHALLENGES.lock();
         if let Some(own) = challenges.iter_mut().find(|it| it.certificate == self.certificate) {
             own.ended = Some(Instant::now());
         }

@@ -5,7 +5,6 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use dunlin_test_host::{skip_test, wait};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::{Config, DEFAULT_MTU, Kind, Peer, PeerStatus, PrivateKey, Repair, Tunnel};
@@ -51,7 +51,7 @@ pub(crate) struct Host {
     namespace: File,
     directory: TempDir,
     pub(crate) config: Config,
-    tunnel: Mutex<Option<Tunnel>>,
+    pub(crate) tunnel: Mutex<Option<Tunnel>>,
 }
 
 impl Host {
@@ -129,24 +129,20 @@ impl Host {
         assert_eq!(tunnel.kind() == Kind::Kernel, self.device == Device::Kernel, "{}", tunnel.kind());
         let pools = ["10.176.0.0/12".parse().unwrap(), "fd76::/16".parse().unwrap()];
         tunnel.set_routes(&[self.address(), self.address_v6()], &pools, &[]).unwrap();
-        *self.tunnel() = Some(tunnel);
+        *self.tunnel.lock() = Some(tunnel);
         self.set_peers(peers);
     }
 
-    pub(crate) fn tunnel(&self) -> MutexGuard<'_, Option<Tunnel>> {
-        self.tunnel.lock().unwrap()
-    }
-
     pub(crate) fn set_peers(&self, peers: &[Peer]) {
-        self.enter(|| self.tunnel().as_mut().unwrap().set_peers(peers).unwrap());
+        self.enter(|| self.tunnel.lock().as_mut().unwrap().set_peers(peers).unwrap());
     }
 
     pub(crate) fn tick(&self) -> Vec<Repair> {
-        self.enter(|| self.tunnel().as_mut().map(|tunnel| tunnel.tick().unwrap()).unwrap_or_default())
+        self.enter(|| self.tunnel.lock().as_mut().map(|tunnel| tunnel.tick().unwrap()).unwrap_or_default())
     }
 
     pub(crate) fn status_of(&self, other: &Self) -> PeerStatus {
-        let all = self.tunnel().as_mut().unwrap().status().unwrap();
+        let all = self.tunnel.lock().as_mut().unwrap().status().unwrap();
         all.into_iter().find(|peer| peer.public_key == other.config.key.public_key()).unwrap()
     }
 
@@ -200,7 +196,7 @@ pub(crate) fn wait_for_exit(pid: Pid) {
 pub(crate) fn tick_until(what: &str, hosts: &[&Host], mut is_done: impl FnMut() -> bool) {
     wait::until(what, PATIENCE, || {
         hosts.iter().for_each(|host| drop(host.tick()));
-        let describe = |host: &&Host| format!("{:?}\n", host.tunnel().as_mut().map(Tunnel::status));
+        let describe = |host: &&Host| format!("{:?}\n", host.tunnel.lock().as_mut().map(Tunnel::status));
         is_done().then_some(()).ok_or_else(|| hosts.iter().map(describe).collect())
     });
 }

@@ -22,7 +22,7 @@ fn reopening_keeps_session_and_process_and_loses_no_packet() {
         std::thread::scope(|scope| {
             let restarts = scope.spawn(|| {
                 for _ in 0..10 {
-                    *a.tunnel() = None;
+                    *a.tunnel.lock() = None;
                     a.start(&[b.at(&["192.168.0.2"])]);
                     assert_eq!(a.tick(), []);
                 }
@@ -91,7 +91,7 @@ fn subnet_inside_a_network_of_the_host_is_routed_only_while_the_host_has_no_rout
         let address = "10.176.5.1".parse().unwrap();
         let subnets = ["10.176.6.0/24", "10.177.6.0/24"].map(|subnet| subnet.parse().unwrap());
         let pool = "10.176.0.0/12".parse().unwrap();
-        host.tunnel().as_mut().unwrap().set_routes(&[address], &subnets, &[pool]).unwrap();
+        host.tunnel.lock().as_mut().unwrap().set_routes(&[address], &subnets, &[pool]).unwrap();
         let list = format!("ip route show dev {DEVICE} | cut -d ' ' -f 1 | xargs");
         assert_eq!(host.run(&list).trim(), "10.176.6.0/24");
 
@@ -109,7 +109,7 @@ fn routes_survive_deletion_of_a_bridge_with_the_same_address() {
         host.start(&[]);
         let address = "10.176.5.1".parse().unwrap();
         let pool = "10.176.0.0/12".parse().unwrap();
-        host.tunnel().as_mut().unwrap().set_routes(&[address], &[pool], &[]).unwrap();
+        host.tunnel.lock().as_mut().unwrap().set_routes(&[address], &[pool], &[]).unwrap();
         host.run("ip link delete br0");
         assert_eq!(host.tick(), []);
         let routes = host.run(&format!("ip route show dev {DEVICE}; ip -6 route show dev {DEVICE} proto static"));

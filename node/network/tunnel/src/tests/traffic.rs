@@ -146,7 +146,7 @@ fn device_holds_a_thousand_peers_and_one_with_many_subnets() {
         large.subnets.extend("10.160.0.0/12".parse::<ipnet::IpNet>().unwrap().subnets(24).unwrap());
         let peers: Vec<Peer> = (0..999).map(absent).chain([large]).collect();
         a.set_peers(&peers);
-        let status = a.tunnel().as_mut().unwrap().status().unwrap();
+        let status = a.tunnel.lock().as_mut().unwrap().status().unwrap();
         assert_eq!(status.iter().filter(|peer| peer.endpoint.is_some()).count(), 1_000);
         assert_carries_data(&a.connect(&b, b.address()));
     }

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use nix::sys::stat::Mode;
+use parking_lot::Mutex;
 
 use crate::verdict::{Check, Finding};
 
@@ -25,28 +26,24 @@ impl Witness {
         let witness = Self(Arc::clone(&history));
         std::thread::spawn(move || {
             for line in BufReader::new(pipe).lines() {
-                history.lock().expect("the history").record(&line.expect("an event"));
+                history.lock().record(&line.expect("an event"));
             }
         });
         witness
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.0.lock().expect("the history")
-    }
-
     /// The rows that each service has acknowledged so far.
     pub(crate) fn acknowledged(&self) -> BTreeMap<String, BTreeSet<String>> {
-        self.history().acknowledged.clone()
+        self.0.lock().acknowledged.clone()
     }
 
     pub(crate) fn take_findings(&self) -> Vec<Finding> {
-        std::mem::take(&mut self.history().findings)
+        std::mem::take(&mut self.0.lock().findings)
     }
 
     /// Says how much the checks had to judge.
     pub(crate) fn summarize(&self) -> String {
-        let history = self.history();
+        let history = self.0.lock();
         let rows: usize = history.acknowledged.values().map(BTreeSet::len).sum();
         format!("{} answers, {rows} acknowledged rows, {} leaders", history.answers, history.leaders.len())
     }
