@@ -261,7 +261,7 @@ fn check_source(source: &Source, options: &RunOptions) -> Result<(), String> {
 /// Rejects a number of nodes that the simulator does not support.
 pub(crate) fn check_nodes(nodes: u32) -> Result<(), String> {
     let is_some = (1..=MAX_HOSTS).contains(&nodes);
-    is_some.then_some(()).ok_or_else(|| format!("--nodes {nodes}: a world has 1 to {MAX_HOSTS} nodes"))
+    is_some.ok_or_else(|| format!("--nodes {nodes}: a world has 1 to {MAX_HOSTS} nodes"))
 }
 
 /// Rejects a scenario whose deploy the nodes would refuse. The cluster would otherwise stay empty without an error.

@@ -1,5 +1,6 @@
 //! Real containers follow the load of `wrk` on three hosts.
 
+use std::assert_matches;
 use std::time::Instant;
 
 use dunlin_tests::https::{can_run, curl, import_nginx, nginx, read_report, trust_private_ca, wait_for};
@@ -44,7 +45,7 @@ fn service_triples_with_its_requests_and_shrinks_without_losing_one() {
     let stop_load = |name: &str| {
         site.laptop.stop(name, Signal::SIGINT);
         let report = site.laptop.sh(&format!("cat {name}"));
-        assert!(matches!(read_report(&report), (1.., 0)), "{report}");
+        assert_matches!(read_report(&report), (1.., 0), "{report}");
         println!("{name}: {} requests, none lost", read_report(&report).0);
     };
     // A proxy never repeats a POST.

@@ -2,6 +2,7 @@
 
 mod standby;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -131,13 +132,13 @@ fn services_have_the_fields_of_their_compose_file() {
         assert_eq!((web.placing.preemptible, web.placing.stays), (Preemptible::Never, true));
 
         let db = stored.service("shop/db").spec;
-        assert!(matches!(&db.workload, Workload::Docker(image) if image.image == "busybox:fixture"));
+        assert_matches!(&db.workload, Workload::Docker(image) if image.image == "busybox:fixture");
         assert_eq!(db.workload.mounts()[0].target, "/data");
         assert_eq!(db.port_ranges, [PortRange { port: 1, first: 18_000, last: 18_100 }]);
         assert_eq!(db.local_ports, [2]);
 
-        assert!(matches!(stored.service("shop/migrate").mode, Mode::Job(_)));
-        assert!(matches!(stored.service("shop/report").mode, Mode::Cron(_)));
+        assert_matches!(stored.service("shop/migrate").mode, Mode::Job(_));
+        assert_matches!(stored.service("shop/report").mode, Mode::Cron(_));
     }
 }
 

@@ -1,5 +1,7 @@
 //! HTTPS by name on real hosts, with a real CA, a real name server and real clients.
 
+use std::assert_matches;
+
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::https::{
     FLOATING, NAME_SERVER, UPDATE_KEY, can_run, curl, import_nginx, nginx, post_during_disturbances, read_report,
@@ -217,7 +219,7 @@ fn no_request_is_lost_in_an_update_a_drain_a_restart_or_an_upgrade() {
         return;
     }
     for (disturbance, report) in post_during_disturbances(&start(3), 2, 40) {
-        assert!(matches!(read_report(&report), (1.., 0)), "{disturbance}: {report}");
+        assert_matches!(read_report(&report), (1.., 0), "{disturbance}: {report}");
     }
 }
 

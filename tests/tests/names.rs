@@ -1,5 +1,7 @@
 //! Tests DNS on real agents: the last surviving node, agent restarts, lookups from process workloads, and TTLs.
 
+use std::assert_matches;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -87,7 +89,7 @@ fn last_surviving_node_answers_dns_correctly() {
     // The last node accepts deploys too, but cannot make them durable elsewhere.
     let more = stack("n4").replace("  away:", "  later:").replace("n4", "n1");
     let deployed = cluster.deploy(0, &more, &[]);
-    assert!(matches!(deployed.status.code(), Some(0 | 3)), "{}", text(&deployed.stderr));
+    assert_matches!(deployed.status.code(), Some(0 | 3), "{}", text(&deployed.stderr));
     answers("later", &all[..1]);
     let [asked, unanswered] = queries.stop();
     assert!(asked > 0 && unanswered == 0, "{unanswered} of {asked} questions were not answered");
@@ -331,15 +333,6 @@ fn client(server: SocketAddr, is_over: &AtomicBool) -> [u64; 2] {
     [tried, refused]
 }
 
-/// Stops the client when dropped, even if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 #[test]
 fn client_that_caches_for_ttl_never_hits_closed_port() {
     let cluster = Cluster::start(1);
@@ -358,7 +351,8 @@ fn client_that_caches_for_ttl_never_hits_closed_port() {
     let is_over = AtomicBool::new(false);
     let [tried, refused] = std::thread::scope(|scope| {
         let client = scope.spawn(|| client(server, &is_over));
-        let stop_client = StopOnDrop(&is_over);
+        // The client stops even if the test fails.
+        let stop_client = DropGuard::new((), |()| is_over.store(true, Ordering::Relaxed));
         deploy(2);
         let scaled = cluster.nodes[0].run(&["scale", "web=1"]);
         assert!(scaled.status.success(), "{}", text(&scaled.stderr));

@@ -59,7 +59,7 @@ fn relay_delays_packets_and_loss_and_rate_limit_take_effect() {
     until("each packet has arrived or was counted as lost", Duration::from_secs(10), || {
         arrived += std::iter::from_fn(|| receive(&there, &mut buffer).ok()).count() as u64;
         let total = arrived + network.loss_counters().lost;
-        (total == 200).then_some(()).ok_or_else(|| format!("{total} of 200"))
+        (total == 200).ok_or_else(|| format!("{total} of 200"))
     });
     let LossCounters { lost, received } = network.loss_counters();
     assert!((50..=150).contains(&lost) && received >= 200, "{lost} of {received}");

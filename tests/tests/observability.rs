@@ -1,5 +1,6 @@
 //! Tests what a node shows about itself and its peers: status, metrics, doctor, events, DNS tools and the API.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -29,7 +30,7 @@ fn samples(page: &str) -> BTreeMap<String, f64> {
     for line in page.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').expect("a type");
-            assert!(matches!(kind, "counter" | "gauge" | "histogram"), "{line}");
+            assert_matches!(kind, "counter" | "gauge" | "histogram", "{line}");
             assert!(known.insert(name.to_owned(), kind).is_none(), "{line}");
         } else if !line.starts_with("# HELP ") {
             let (series, value) = line.rsplit_once(' ').expect("a sample");

@@ -1,6 +1,7 @@
 //! Tests `dunlin node rm` on real agents. The node is out at once, its replicas move, it exits with the reason, and it
 //! cannot rejoin.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
@@ -177,7 +178,7 @@ fn name_of_a_reinstalled_host_means_the_live_node_except_for_removal() {
     }
     let nodes = first.json(&["nodes"]).expect("nodes");
     let drained: Vec<_> = nodes.as_array().into_iter().flatten().filter(|row| row["drained"] == true).collect();
-    assert!(matches!(drained.as_slice(), [row] if row["state"] == "alive"), "{nodes}");
+    assert_matches!(drained.as_slice(), [row] if row["state"] == "alive", "{nodes}");
     let refused = text(&first.run(&["node", "rm", "n2"]).stderr);
     assert!(refused.contains("(alive)") && refused.contains("(down)"), "{refused}");
 }

@@ -2,6 +2,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
@@ -185,7 +186,7 @@ fn srv_answer_includes_target_addresses_and_targets_resolve() {
     for record in &answers {
         let Data::Srv { target, .. } = &record.data else { panic!("not an SRV") };
         assert!(additional.iter().any(|r| r.name == *target));
-        assert!(matches!(ask(&zone, &target.to_string(), QueryType::A), Answer::Found { .. }));
+        assert_matches!(ask(&zone, &target.to_string(), QueryType::A), Answer::Found { .. });
     }
 }
 
@@ -589,14 +590,14 @@ fn any_is_answered_with_one_type() {
     let Answer::Found { answers, .. } = ask(&zone, "n1.node.dunlin.internal", QueryType::Any) else {
         panic!("no answer")
     };
-    assert!(matches!(answers[..], [Record { data: Data::Address(_), .. }]), "{answers:?}");
+    assert_matches!(answers[..], [Record { data: Data::Address(_), .. }], "{answers:?}");
 }
 
 #[test]
 fn every_exported_record_is_also_answered() {
     let zone = zone();
     let records = zone.export();
-    assert!(matches!(records[0].data, Data::Soa { .. }));
+    assert_matches!(records[0].data, Data::Soa { .. });
     for record in &records {
         let wanted = match &record.data {
             Data::Address(IpAddr::V4(_)) => QueryType::A,
@@ -1037,7 +1038,7 @@ fn service_records_use_the_service_ttl_and_others_the_zone_ttl() {
         assert_eq!(ttls(&zone, &alloc::format!("{name}.dunlin.internal"), wanted), [30].into(), "{name} {wanted:?}");
     }
     let no = ask(&zone, "web.shop.dunlin.internal", QueryType::Aaaa);
-    assert!(matches!(no, Answer::NoData(Record { ttl: 1, .. })), "negative answers keep the zone's TTL: {no:?}");
+    assert_matches!(no, Answer::NoData(Record { ttl: 1, .. }), "negative answers keep the zone's TTL: {no:?}");
     for record in zone.export() {
         let is_its_own = record.name.labels().iter().any(|label| label == "web" || label == "_web");
         assert_eq!(record.ttl, if is_its_own { 30 } else { 1 }, "{record}");

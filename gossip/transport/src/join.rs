@@ -522,6 +522,7 @@ async fn exchange(
 
 #[cfg(test)]
 mod tests {
+
     use dunlin_gossip::id::hex;
 
     use super::*;

@@ -278,6 +278,7 @@ pub(crate) fn read<const N: usize>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
@@ -309,11 +310,11 @@ mod tests {
         NodeKeys::generate().unwrap().save(dir.path()).unwrap();
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replacen("seal ", "seal A", 1)).unwrap();
-        assert!(matches!(NodeKeys::load(dir.path()), Err(KeyError::Damaged { .. })));
+        assert_matches!(NodeKeys::load(dir.path()), Err(KeyError::Damaged { .. }));
         fs::write(&path, &text[..text.len() / 2]).unwrap();
-        assert!(matches!(NodeKeys::load(dir.path()), Err(KeyError::Damaged { .. })));
+        assert_matches!(NodeKeys::load(dir.path()), Err(KeyError::Damaged { .. }));
         fs::write(&path, text.replacen("keys 1", "keys 2", 1)).unwrap();
-        assert!(matches!(NodeKeys::load(dir.path()), Err(KeyError::Newer { found: 2, .. })));
+        assert_matches!(NodeKeys::load(dir.path()), Err(KeyError::Newer { found: 2, .. }));
     }
 
     #[test]

@@ -281,6 +281,7 @@ async fn serve_duplicate(inner: &Inner, conn: &Conn, other: Boot) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::task::Poll;
 
     use dunlin_gossip::contract::PeerChange;
@@ -375,6 +376,6 @@ mod tests {
             joined = join::join(&seeds, &token, &newcomer, "wader", &[]) => joined,
             () = deciding => unreachable!("the network is running"),
         };
-        assert!(matches!(joined, Err(JoinError::Expired { .. })), "{joined:?}");
+        assert_matches!(joined, Err(JoinError::Expired { .. }));
     }
 }

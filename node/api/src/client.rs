@@ -273,6 +273,7 @@ fn to_json(body: &impl Serialize) -> Result<Vec<u8>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::net::UnixListener;
 
     use super::*;
@@ -301,7 +302,7 @@ mod tests {
         let hangs = client.lost(io::ErrorKind::WouldBlock.into(), &head);
         assert_eq!(hangs.to_string(), "the agent at /srv/dunlin/dunlin.sock did not answer within 15 s");
         let reset = client.lost(io::ErrorKind::ConnectionReset.into(), &head);
-        assert!(matches!(reset, Error::Lost { loss: Loss::Disconnected, .. }));
+        assert_matches!(reset, Error::Lost { loss: Loss::Disconnected, .. });
     }
 
     #[test]

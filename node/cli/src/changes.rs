@@ -133,6 +133,8 @@ fn parse_event(event: &str, data: &str) -> serde_json::Result<Option<Message>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -140,7 +142,7 @@ mod tests {
         let text = "event: new\ndata: 1\n\n: note\n\nevent: rows\ndata: {\"topic\":\"racks\"}\n\n\
                     event: synced\nid: a-1\ndata: {\"now_ms\":7,\"node\":\"n1\"}\n\n";
         let (message, id) = read_message(&mut text.as_bytes()).expect("a message");
-        assert!(matches!(message, Message::Synced { now_ms: 7, node } if node == "n1"));
+        assert_matches!(message, Message::Synced { now_ms: 7, node } if node == "n1");
         assert_eq!(id.as_deref(), Some("a-1"));
     }
 

@@ -194,7 +194,7 @@ impl Expander<'_, '_, '_> {
             _ => set.is_none(),
         };
         let word = if wanted { self.expand_template(rest, depth, path, mark)? } else { skip(rest)? };
-        *rest = rest.strip_prefix('}').unwrap_or(rest);
+        *rest = rest.trim_prefix('}');
         match (operator, set) {
             ('-', Some(value)) | ('?', Some(value)) => Ok(value),
             ('?', None) => {

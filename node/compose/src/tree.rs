@@ -283,7 +283,7 @@ pub fn parse_documents(file: &str, text: &str) -> Result<Vec<Node>, Diagnostic> 
 
 /// Parses the root of each document, and the merge tags in them. Logs an error and returns `None` on failure.
 fn read_roots(text: &str, file: u32, budget: &mut SizeBudget, log: &mut Log<'_>) -> Option<(Vec<Node>, Tagged)> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     log.set_last_line(file, last_line(text));
     let before = *budget;
     let mut found = build(text, LineShifts::new(), file, budget, log);

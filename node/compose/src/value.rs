@@ -61,7 +61,7 @@ fn is_number(text: &str) -> bool {
     if let Some(octal) = text.strip_prefix("0o") {
         return digits(octal);
     }
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['+', '-']);
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") || matches!(text, ".nan" | ".NaN" | ".NAN") {
         return true;
     }
@@ -71,7 +71,7 @@ fn is_number(text: &str) -> bool {
         Some((whole, "")) => digits(whole),
         Some((whole, fraction)) => (whole.is_empty() || digits(whole)) && digits(fraction),
     };
-    mantissa_ok && exponent.is_none_or(|e| digits(e.strip_prefix(['+', '-']).unwrap_or(e)))
+    mantissa_ok && exponent.is_none_or(|e| digits(e.trim_prefix(['+', '-'])))
 }
 
 /// Maximum number of characters of a value that a message quotes.

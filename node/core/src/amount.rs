@@ -59,7 +59,7 @@ pub fn parse_duration(text: &str, dialect: Dialect) -> Option<Duration> {
 #[must_use]
 pub fn parse_size(text: &str, dialect: Dialect) -> Option<u64> {
     let (number, unit) = split_number(dialect.strip_sign(text));
-    let unit = unit.strip_prefix(' ').unwrap_or(unit).to_ascii_lowercase();
+    let unit = unit.trim_prefix(' ').to_ascii_lowercase();
     let unit = match dialect {
         Dialect::Compose => &unit,
         Dialect::Dunlin => unit.trim_end_matches("ib").trim_end_matches('b'),
@@ -83,7 +83,7 @@ pub fn parse_cpus(text: &str, dialect: Dialect) -> Option<u64> {
     if dialect == Dialect::Dunlin && text.split_once('.').is_some_and(|(_, decimals)| decimals.len() > 3) {
         return None;
     }
-    let billionths = scale_decimal(text.strip_suffix('.').unwrap_or(text), 1_000_000_000)?;
+    let billionths = scale_decimal(text.trim_suffix('.'), 1_000_000_000)?;
     billionths.div_ceil(1_000_000).try_into().ok()
 }
 

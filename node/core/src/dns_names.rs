@@ -287,6 +287,7 @@ fn service_change(view: &View, service: &ServiceKey) -> NameChange {
 mod tests {
     use alloc::string::{String, ToString};
     use alloc::sync::Arc;
+    use core::assert_matches;
     use core::net::Ipv4Addr;
 
     use dunlin_gossip::model::{
@@ -387,7 +388,7 @@ mod tests {
         ] {
             view.set_member(node, state);
             let published = publish(&mut names, &view, &[("web", slot, node)]);
-            assert!(matches!(&published[..], [NameChange::Partial { .. }]), "{published:?}");
+            assert_matches!(&published[..], [NameChange::Partial { .. }], "{published:?}");
             published.iter().for_each(|change| zone.apply(change));
             assert_eq!(["web.shop.d", "1.web.shop.d", "2.web.shop.d"].map(|name| resolve(&zone, name)), expected);
         }

@@ -74,8 +74,8 @@ impl<'a> Reference<'a> {
 /// A repository's name without the prefixes that Docker omits and Podman includes.
 #[must_use]
 pub fn short_name(repository: &str) -> &str {
-    let name = repository.strip_prefix("docker.io/").unwrap_or(repository);
-    name.strip_prefix("library/").unwrap_or(name)
+    let name = repository.trim_prefix("docker.io/");
+    name.trim_prefix("library/")
 }
 
 /// When a deploy asks the registry for a tag's digest: `pull_policy`. `never` is part of the specification.

@@ -3,7 +3,6 @@
 //! Each such process has a directory with its control socket, its log, and a lock file. The lock file holds the
 //! process's id, and is locked while the process runs. Later agents rely on this layout, so it never changes.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
@@ -33,7 +32,7 @@ pub const RELEASE_POLL: Duration = Duration::from_millis(25);
 ///
 /// # Errors
 /// If another process serves `directory`, or the directory cannot be used.
-pub fn detach(directory: &Path, serve: impl FnOnce(UnixListener) -> io::Result<Infallible>) -> io::Result<()> {
+pub fn detach(directory: &Path, serve: impl FnOnce(UnixListener) -> io::Result<!>) -> io::Result<()> {
     std::env::set_current_dir(directory)?;
     let mut lock = File::options().create(true).append(true).open(LOCK_FILE)?;
     lock.try_lock().map_err(|_| io::Error::other("another process uses this directory"))?;

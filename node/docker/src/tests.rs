@@ -1,5 +1,6 @@
 //! Tests of what clients see, from a node's view to the documents and events.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -319,7 +320,7 @@ fn events_are_the_differences_between_catalogs() {
     let mut sites = shop();
     let mut events = Events::new(r#"{"type":{"container":true}}"#).unwrap();
     let first = actions(&mut events, &catalog(&sites, false));
-    assert!(matches!(&first[..], [one] if one.ends_with("health_status: healthy")), "{first:?}");
+    assert_matches!(&first[..], [one] if one.ends_with("health_status: healthy"), "{first:?}");
     assert_eq!(actions(&mut events, &catalog(&sites, false)), [""; 0]);
 
     sites[1].replicas[0].0.readiness = Readiness::Stopping;

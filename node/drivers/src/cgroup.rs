@@ -352,6 +352,8 @@ fn below(mount: impl AsRef<Path>, path: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const OWN: &str = "9:name=systemd:/\n8:pids:/\n4:memory:/slice/x\n1:cpu,cpuacct:/\n0::/unit\n";
@@ -370,7 +372,7 @@ mod tests {
                       cgroup2 /nowhere/unified cgroup2 rw 0 0\n";
         let expected = vec![("cpu", "/nowhere/cpu".into()), ("memory", "/nowhere/memory/slice/x".into())];
         assert_eq!(Cgroups::find(mounts, OWN), Cgroups::V1(expected));
-        assert!(matches!(Cgroups::find("proc /proc proc rw 0 0\n", OWN), Cgroups::None(_)));
+        assert_matches!(Cgroups::find("proc /proc proc rw 0 0\n", OWN), Cgroups::None(_));
     }
 
     #[test]
@@ -428,7 +430,7 @@ mod tests {
         let closed = hierarchy("", &[""]);
         assert_eq!(detected(&open, "/"), Cgroups::V2(open.path().into()));
         assert!(!open.path().join("dunlin-agent").exists());
-        assert!(matches!(detected(&closed, "/"), Cgroups::None(_)));
+        assert_matches!(detected(&closed, "/"), Cgroups::None(_));
         let moved = fs::read_to_string(closed.path().join("dunlin-agent/cgroup.procs")).unwrap();
         assert_eq!(moved, std::process::id().to_string());
     }

@@ -136,6 +136,8 @@ impl TaskTable {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ALLOC: AllocId = AllocId(7);
@@ -147,10 +149,10 @@ mod tests {
         assert!(table.dispatch(AllocId(8), TaskCommand::Forget).is_none());
         let mut inbox = table.register(ALLOC, DriverKind::Docker);
         let new = table.open();
-        assert!(matches!(inbox.try_recv(), Ok(TaskCommand::Forget)));
+        assert_matches!(inbox.try_recv(), Ok(TaskCommand::Forget));
         assert_eq!(new.iter().map(|new| new.alloc).collect::<Vec<_>>(), [AllocId(8)], "it was not adopted");
         assert!(table.dispatch(ALLOC, TaskCommand::Forget).is_none());
-        assert!(matches!(inbox.try_recv(), Ok(TaskCommand::Forget)));
+        assert_matches!(inbox.try_recv(), Ok(TaskCommand::Forget));
     }
 
     #[test]

@@ -115,7 +115,7 @@ fn amd(root: &Path) -> Vec<Gpu> {
 }
 
 fn model(name: &str, vendors: &[&str]) -> String {
-    let bare = vendors.iter().fold(name, |name, vendor| name.strip_prefix(vendor).unwrap_or(name));
+    let bare = vendors.iter().fold(name, |name, vendor| name.trim_prefix(vendor));
     let words: Vec<&str> = bare.split_whitespace().collect();
     words.join("-")
 }

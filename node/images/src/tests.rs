@@ -1,5 +1,6 @@
 //! Tests the store on a real directory.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read as _;
@@ -61,7 +62,7 @@ fn blob_with_a_wrong_digest_is_not_stored() {
     let (dir, store) = open();
     let mut writer = store.create_blob(0).unwrap();
     writer.append(b"other").unwrap();
-    assert!(matches!(writer.commit(Some(&Digest::of(b"layer"))), Err(StoreError::WrongDigest { .. })));
+    assert_matches!(writer.commit(Some(&Digest::of(b"layer"))), Err(StoreError::WrongDigest { .. }));
     assert_eq!((count_files(&dir, "blobs"), count_files(&dir, "incoming")), (0, 0));
 }
 
@@ -76,7 +77,7 @@ fn reopening_after_a_crash_keeps_images_and_deletes_unfinished_blobs() {
 
 #[test]
 fn blob_larger_than_the_free_space_is_refused_before_its_first_byte() {
-    assert!(matches!(open().1.create_blob(1 << 60), Err(StoreError::DiskFull { .. })));
+    assert_matches!(open().1.create_blob(1 << 60), Err(StoreError::DiskFull { .. }));
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn image_with_a_missing_layer_is_not_added() {
     let (_dir, store) = open();
     let absent = crate::Descriptor { digest: Digest::of(b"absent"), size: 6 };
     let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &[absent])).unwrap();
-    assert!(matches!(store.add_image("a:1", &manifest.digest, 0, 0, 0), Err(StoreError::MissingBlob(_))));
+    assert_matches!(store.add_image("a:1", &manifest.digest, 0, 0, 0), Err(StoreError::MissingBlob(_)));
     assert_eq!(store.entries(), []);
 }
 
@@ -176,7 +177,7 @@ fn imported_archive_becomes_an_image_only_if_it_has_the_expected_layers() {
     let config = format!(r#"{{"rootfs":{{"diff_ids":["{}"]}}}}"#, diff_ids[0]);
     let listing = br#"[{"Config":"config"}]"#;
     let saved = tar_of(&[("a/layer.tar", b"layer"), ("config", config.as_bytes()), ("manifest.json", listing)]);
-    assert!(matches!(archive::import(&store, saved.as_slice(), &[]), Err(StoreError::Invalid(_))));
+    assert_matches!(archive::import(&store, saved.as_slice(), &[]), Err(StoreError::Invalid(_)));
     let image = archive::import(&store, saved.as_slice(), &diff_ids).unwrap();
     assert_eq!(store.manifest(&image).unwrap().blobs().count(), 2);
     assert!(store.verify_image(&image).unwrap());

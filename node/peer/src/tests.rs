@@ -1,5 +1,6 @@
 //! Tests of the bytes on a real stream between two nodes on loopback.
 
+use std::assert_matches;
 use std::future::{pending, ready};
 use std::time::Duration;
 
@@ -119,7 +120,7 @@ async fn accepted_stream_carries_lines_in_both_directions() {
 async fn answer_above_the_limit_is_an_error() {
     let (net, node, _server) = start_pair().await;
     assert_eq!(REPEAT.ask(&net, node, &14).await.unwrap().len(), 14);
-    assert!(matches!(REPEAT.ask(&net, node, &15).await, Err(PeerError::Json(_))));
+    assert_matches!(REPEAT.ask(&net, node, &15).await, Err(PeerError::Json(_)));
 }
 
 #[tokio::test]

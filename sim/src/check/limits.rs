@@ -107,6 +107,7 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use dunlin_gossip::rng::Seed;
@@ -130,10 +131,8 @@ mod tests {
         let one = "{name: web, replicas: 1, ready: 2s}";
         let two = "{name: web, replicas: 2, ready: 2s}";
         for line in ["kill-processes: 1", "hang-processes: 1"] {
-            assert!(
-                matches!(broken(one, line, "dark: 1s")?.as_slice(), [outage] if outage.contains("; sim/web from 10 s")),
-                "{line}"
-            );
+            assert_matches!(broken(one, line, "dark: 1s")?.as_slice(), [outage] if outage.contains("; sim/web from 10 s"),
+                "{line}");
             assert_eq!(broken(two, line, "dark: 0s")?, Vec::<String>::new(), "{line}: another one is ready");
         }
         Ok(())
@@ -170,7 +169,7 @@ mod tests {
             |replicas| format!("{{name: web, replicas: {replicas}, cpu-milli: 600, rollout: {{parallelism: 5}}}}");
         // One replica has no room.
         let found = broken(&web(5), "deploy: ", "deploy: 20s")?;
-        assert!(matches!(found.as_slice(), [one] if one.contains("deploy: 50 s")), "{found:?}");
+        assert_matches!(found.as_slice(), [one] if one.contains("deploy: 50 s"), "{found:?}");
         assert_eq!(broken(&web(4), "deploy: ", "deploy: 20s")?, Vec::<String>::new());
         assert_eq!(broken(&web(5), "deploy: }, {at: 11s, remove: ", "deploy: 20s")?, Vec::<String>::new());
         Ok(())
@@ -180,7 +179,7 @@ mod tests {
     fn unfinished_failover_counts_unless_replica_is_unwanted() -> Result<(), String> {
         let large = "{name: web, replicas: 4, cpu-milli: 600}, {name: api, replicas: 1}";
         let found = broken(large, "crash-hosts: 1", "failover: 20s")?;
-        assert!(matches!(found.as_slice(), [one] if one.contains("failover: 50 s")), "{found:?}");
+        assert_matches!(found.as_slice(), [one] if one.contains("failover: 50 s"), "{found:?}");
         // A write ends the failovers of its own service only.
         let of = |service, replicas| {
             format!("crash-hosts: 1}}, {{at: 11s, scale: {{service: {service}, replicas: {replicas}}}")

@@ -304,6 +304,7 @@ fn named(target: Target) -> Vec<HostNo> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use dunlin_gossip::rng::Seed;
@@ -362,11 +363,9 @@ mod tests {
             world.run();
             Ok::<_, String>(world.ineffective_faults().into_iter().map(|(_, text)| text).collect::<Vec<_>>())
         };
-        assert!(
-            matches!(problems(text)?.as_slice(), [one] if one.contains("`restart` at 3 s")),
+        assert_matches!(problems(text)?.as_slice(), [one] if one.contains("`restart` at 3 s"),
             "{:?}",
-            problems(text)
-        );
+            problems(text));
         assert!(problems(&format!("{text}faults-may-miss: true\n"))?.is_empty());
         Ok(())
     }

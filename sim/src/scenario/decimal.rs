@@ -4,8 +4,8 @@
 /// the text is not a number, is negative or is too large.
 pub(super) fn parse_scaled(text: &str, digits: u32) -> Option<u64> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let exponent: i64 = exponent.strip_prefix('+').unwrap_or(exponent).parse().ok()?;
-    let mantissa = mantissa.strip_prefix('+').unwrap_or(mantissa);
+    let exponent: i64 = exponent.trim_prefix('+').parse().ok()?;
+    let mantissa = mantissa.trim_prefix('+');
     let (whole, part) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let all: String = format!("{whole}{part}");
     if all.is_empty() || !all.bytes().all(|b| b.is_ascii_digit()) {

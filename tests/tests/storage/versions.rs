@@ -98,9 +98,7 @@ fn upgrade_of_all_nodes_under_load_loses_no_request_and_restarts_no_container() 
     std::fs::copy(dunlin(), first.path("/root/dunlin")).unwrap();
     let [second, third] = [1, 2].map(|n| SocketAddr::from((site.hosts[n].address, 8080)));
     for target in [second, third] {
-        until("a first row", TIMEOUT, || {
-            site.laptop.get(target, "/").and_then(|it| (it == "added").then_some(()).ok_or(it))
-        });
+        until("a first row", TIMEOUT, || site.laptop.get(target, "/").and_then(|it| (it == "added").ok_or(it)));
     }
     for replica in ["shop/db", "shop/web.h2", "shop/web.h3"] {
         inside(first, replica, "rm -f /data/rows /answers");

@@ -2,6 +2,7 @@
 //! thousand than among ten.
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::assert_matches;
 use std::cell::Cell;
 use std::net::IpAddr;
 
@@ -94,7 +95,7 @@ fn replica_lookup_allocations_do_not_grow_with_the_service() {
         let name = Fqdn::parse("7.web.shop.dunlin.internal");
         let mut rng = Seed(1).rng();
         let (answer, allocations) = counted(|| zone.answer(&name, QueryType::A, &mut rng));
-        assert!(matches!(answer, Answer::Found { answers, .. } if answers.len() == 1));
+        assert_matches!(answer, Answer::Found { answers, .. } if answers.len() == 1);
         allocations
     };
     assert_eq!(cost(1_000), cost(10));

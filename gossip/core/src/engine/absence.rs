@@ -263,6 +263,8 @@ impl Gossip {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn node(n: u8) -> NodeId {
@@ -307,7 +309,7 @@ mod tests {
         downtime.count(Instant::from_millis(30_000), longest, &states);
         assert_eq!(downtime.update_to_publish(term), Some(AwayReport { nodes: Vec::from([(node(2), 80)]) }));
         downtime.count(Instant::from_millis(31_000), longest, &BTreeMap::new());
-        assert!(matches!(downtime.persist_op(node(1), term), Some(PersistOp::Delete { .. })));
+        assert_matches!(downtime.persist_op(node(1), term), Some(PersistOp::Delete { .. }));
         assert_eq!(downtime.persist_op(node(1), term), None);
     }
 }

@@ -5,6 +5,7 @@ mod removed;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::net::{IpAddr, Ipv4Addr};
 use core::time::Duration;
 
@@ -51,7 +52,7 @@ fn header(adopted: &[u64]) -> Vec<u8> {
 fn write(state: &mut State, wall: Wall, id: RecordId, payload: Option<&[u8]>) -> Record {
     let (_, records) = state.stage_desired(wall, &Requester::default(), &[(id, payload.map(Vec::from))]);
     let record = records.into_iter().next().unwrap();
-    assert!(matches!(state.merge(record.clone(), wall), Merge::Changed { .. }));
+    assert_matches!(state.merge(record.clone(), wall), Merge::Changed { .. });
     record
 }
 

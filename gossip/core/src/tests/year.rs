@@ -5,6 +5,7 @@
 //! all nodes of a converged cluster have the same state. The writes of two days fall into one hour, so a year takes 183
 //! rounds.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use crate::hash::mix;
@@ -61,7 +62,7 @@ impl Year {
 
     fn merge_record(&mut self, record: Record) {
         let merge = self.state.merge(record.clone(), Wall(self.wall));
-        assert!(matches!(merge, Merge::Changed { .. }), "{record:?}: {merge:?}");
+        assert_matches!(merge, Merge::Changed { .. }, "{record:?}: {merge:?}");
     }
 
     fn write_actual(&mut self, who: Actor, id: RecordId, payload: Option<&[u8]>) {

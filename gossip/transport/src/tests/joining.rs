@@ -1,5 +1,6 @@
 //! Tests of joining, join tokens and vouchers.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use dunlin_gossip::contract::PeerChange;
@@ -143,8 +144,8 @@ async fn join_refusal_reason_reaches_both_sides() {
         let (joined, event) = tokio::join!(join(&seeds, &token, &me, "wader", &[]), deciding);
         let error = joined.unwrap_err();
         match refusal {
-            JoinRefusal::WrongToken => assert!(matches!(error, JoinError::WrongToken { .. }), "{error}"),
-            JoinRefusal::Expired => assert!(matches!(error, JoinError::Expired { .. }), "{error}"),
+            JoinRefusal::WrongToken => assert_matches!(error, JoinError::WrongToken { .. }, "{error}"),
+            JoinRefusal::Expired => assert_matches!(error, JoinError::Expired { .. }, "{error}"),
             JoinRefusal::Other(_) => assert!(error.to_string().contains("the name is taken"), "{error}"),
         }
         assert!(event.contains("wader") && event.contains("not admitted"), "{event}");
@@ -175,7 +176,7 @@ async fn join_error_names_another_cluster_or_lists_unreachable_seeds() {
     let me = NodeKeys::generate().unwrap();
     let foreign = JoinToken::generate(other.cluster, other.authority.fingerprint(), host.id(), Wall(1)).unwrap();
     let error = join(&seed(&host), &foreign, &me, "wader", &[]).await.unwrap_err();
-    assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
+    assert_matches!(error, JoinError::OtherCluster { .. }, "{error}");
     assert!(error.to_string().contains("dunlin token create"), "the CA may have been rotated: {error}");
     let closed = std::net::UdpSocket::bind(loopback(9)).unwrap().local_addr().unwrap().to_string();
     let error = join(&[closed.clone(), "nonsense".into()], &token(&host), &me, "wader", &[]).await.unwrap_err();
@@ -251,7 +252,7 @@ async fn seed_whose_agent_drops_the_join_is_reported_as_busy() {
     let dropping = async { drop(attempt(&mut host).await) };
     let (joined, ()) = tokio::join!(join(&seeds, &token, &me, "wader", &[]), dropping);
     let error = joined.unwrap_err();
-    assert!(matches!(error, JoinError::Busy { .. }), "{error}");
+    assert_matches!(error, JoinError::Busy { .. }, "{error}");
 }
 
 #[tokio::test]
@@ -260,7 +261,7 @@ async fn seed_that_rejects_the_form_of_a_request_is_not_reported_as_busy() {
     let me = NodeKeys::generate().unwrap();
     let oversized_name = "n".repeat(5_000);
     let error = join(&seed(&host), &token(&host), &me, &oversized_name, &[]).await.unwrap_err();
-    assert!(matches!(error, JoinError::Unreachable(_)), "{error}");
+    assert_matches!(error, JoinError::Unreachable(_), "{error}");
 }
 
 #[tokio::test]
@@ -273,7 +274,7 @@ async fn seed_without_handshake_permits_is_reported_as_busy() {
         permits.extend(std::iter::from_fn(|| host.net.inner.handshakes.take(Host::new(from.into(), None))));
     }
     let error = join(&seed(&host), &token(&host), &me, "wader", &[]).await.unwrap_err();
-    assert!(matches!(error, JoinError::Busy { .. }), "{error}");
+    assert_matches!(error, JoinError::Busy { .. }, "{error}");
     drop(permits);
 }
 

@@ -1,5 +1,6 @@
 //! Packets, links and requests between real endpoints on loopback.
 
+use std::assert_matches;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -328,10 +329,8 @@ async fn unlisted_or_foreign_node_is_rejected_with_the_reason() {
     let foreign = start(keys, other, loopback(3), 1).await;
     foreign.net.update_peer(&a.admitted());
     let refused = foreign.net.request(a.id(), Vec::new()).await;
-    assert!(
-        matches!(&refused, Err(NetError::Unreachable { why, .. }) if why.contains("not accepted by this cluster's authority")),
-        "an entry in the book does not make a foreign certificate good: {refused:?}"
-    );
+    assert_matches!(&refused, Err(NetError::Unreachable { why, .. }) if why.contains("not accepted by this cluster's authority"),
+        "an entry in the book does not make a foreign certificate good: {refused:?}");
 }
 
 #[tokio::test]
@@ -343,7 +342,7 @@ async fn bind_error_names_the_address_in_use() {
     let generation = dunlin_gossip::id::Generation(1);
     let config = crate::NetConfig { bind, keys, credentials, generation, since: Default::default() };
     let error = crate::Net::start(config, sender).await.unwrap_err();
-    assert!(matches!(error, NetError::AddressInUse(at) if at == bind), "{error}");
+    assert_matches!(error, NetError::AddressInUse(at) if at == bind, "{error}");
 }
 
 #[tokio::test]

@@ -1,7 +1,5 @@
 //! Serves one HTTP/1 connection of the API, on the socket or over TLS.
 
-use std::convert::Infallible;
-
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -20,7 +18,7 @@ const MAX_DISCARDED: u64 = 2 * MAX_BODY as u64;
 /// Answers requests until the connection ends.
 pub(super) async fn serve_http1(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    service: impl Service<Request<Incoming>, Response = Answer, Error = Infallible>,
+    service: impl Service<Request<Incoming>, Response = Answer, Error = !>,
 ) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(64 * 1024);

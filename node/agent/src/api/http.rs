@@ -161,16 +161,18 @@ async fn remove_zone(call: ApiCall<RemoveZone>) -> Result<WrittenBody, Rejection
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn chain_without_its_top_warns_and_replaces_no_trusted_one() {
         for verdict in [ChainVerdict::UnknownIssuer("i1".into()), ChainVerdict::Incomplete("i2".into())] {
-            assert!(matches!(admit_chain(&verdict, &[]), Ok(Some(_))));
-            assert!(matches!(
+            assert_matches!(admit_chain(&verdict, &[]), Ok(Some(_)));
+            assert_matches!(
                 admit_chain(&verdict, &[ChainVerdict::Trusted]),
                 Err(RouteRejection::InvalidSetting { .. })
-            ));
+            );
         }
     }
 }

@@ -90,7 +90,7 @@ pub(super) fn services_to_restart(
 ) -> Result<BTreeSet<ServiceKey>, Rejection> {
     let mut all = BTreeSet::new();
     for text in names {
-        let stack = text.strip_suffix('/').unwrap_or(text);
+        let stack = text.trim_suffix('/');
         let services =
             node.view().services().iter().filter(|(key, _)| key.stack.as_str() == stack && grant.covers(stack));
         let services = services.filter(|(_, current)| current.service.mode.job().is_none());

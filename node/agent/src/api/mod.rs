@@ -46,7 +46,6 @@ mod upgrade;
 mod usage;
 mod volumes;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -231,7 +230,7 @@ async fn accept(listener: UnixListener, context: Arc<Context>, router: Arc<Route
                     if answer.size_hint().exact().is_none() {
                         permit.lock().take();
                     }
-                    Ok::<_, Infallible>(answer)
+                    Ok::<_, !>(answer)
                 }
             });
             let holds_permit = || permit.lock().is_some();

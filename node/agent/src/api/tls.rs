@@ -3,7 +3,6 @@
 //! A connection closes soon after a token that it has shown stops being valid. That ends its streams too.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -234,7 +233,7 @@ impl Connection {
         }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Answer, Infallible> {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Answer, !> {
         let version = request.version();
         let has_body = !request.body().is_end_stream();
         let mut answer = match page::find(request.uri().path()).filter(|_| request.method() == Method::GET) {

@@ -1,6 +1,5 @@
 //! The HTTP server of one client's socket.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +68,7 @@ impl Server {
         }
     }
 
-    async fn respond(self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    async fn respond(self, request: Request<Incoming>) -> Result<Response<Body>, !> {
         let (head, _) = request.into_parts();
         let answer = self.answer(head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default()).await;
         let mut response = answer.unwrap_or_else(|refusal| {

@@ -70,6 +70,8 @@ impl JoinRetry {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn new_retry() -> JoinRetry {
@@ -89,14 +91,14 @@ mod tests {
         let mut retry = new_retry();
         let pauses = [0, 40, 80, 599].map(|at| retry.on_failure(busy(), Duration::from_secs(at)).unwrap().as_secs());
         assert_eq!(pauses, [1, 2, 4, 4]);
-        assert!(matches!(retry.on_failure(busy(), BUSY_TIMEOUT), Err(JoinError::Busy { .. })));
+        assert_matches!(retry.on_failure(busy(), BUSY_TIMEOUT), Err(JoinError::Busy { .. }));
     }
 
     #[test]
     fn seed_that_never_answers_is_unreachable() {
         let mut retry = new_retry();
         assert_eq!(retry.on_failure(unreachable(), SILENCE_TIMEOUT / 2).unwrap(), FIRST_PAUSE);
-        assert!(matches!(retry.on_failure(unreachable(), SILENCE_TIMEOUT), Err(JoinError::Unreachable(_))));
+        assert_matches!(retry.on_failure(unreachable(), SILENCE_TIMEOUT), Err(JoinError::Unreachable(_)));
     }
 
     #[test]

@@ -66,6 +66,8 @@ impl DataLock {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -73,7 +75,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("other"), "kept").unwrap();
         std::os::unix::fs::symlink("other", dir.path().join("dunlin.lock")).unwrap();
-        assert!(matches!(DataLock::take(dir.path()), Err(LockError::Io { .. })));
+        assert_matches!(DataLock::take(dir.path()), Err(LockError::Io { .. }));
         assert_eq!(fs::read_to_string(dir.path().join("other")).unwrap(), "kept");
     }
 

@@ -244,6 +244,8 @@ impl Agent {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use dunlin_transport::NodeKeys;
 
     use super::*;
@@ -279,7 +281,7 @@ mod tests {
                 step(data);
             }
             let settings = Settings::of_test(data);
-            assert!(matches!(resume(&settings), Err(DecisionError::HalfSeparated)), "{done}");
+            assert_matches!(resume(&settings), Err(DecisionError::HalfSeparated), "{done}");
 
             join(&settings, None).unwrap();
             replace_node(data).unwrap();
@@ -307,7 +309,7 @@ mod tests {
     fn node_that_was_not_turned_away_is_not_separated() {
         let data = tempfile::tempdir().unwrap();
         setup::create(data.path(), name("old"), None, TOKEN_LIFETIME).unwrap();
-        assert!(matches!(join(&Settings::of_test(data.path()), None), Err(DecisionError::NotTurnedAway(_))));
+        assert_matches!(join(&Settings::of_test(data.path()), None), Err(DecisionError::NotTurnedAway(_)));
         assert!(replace_node(data.path()).is_err() && data.path().join("keys").exists());
     }
 

@@ -325,6 +325,8 @@ fn clear_leftovers(data: &Path) -> Result<(), SetupError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::disk::Disk;
 
@@ -367,7 +369,7 @@ mod tests {
         let error = load_or_join(&gone).await.unwrap_err().to_string();
         assert!(error.contains("needs a token, and /none/token does not exist: "), "{error}");
         let bad = Some("dunlin1.nonsense".to_owned());
-        assert!(matches!(load_or_join(&settings(dir.path(), &["127.0.0.1:1"], bad)).await, Err(SetupError::Token(_))));
+        assert_matches!(load_or_join(&settings(dir.path(), &["127.0.0.1:1"], bad)).await, Err(SetupError::Token(_)));
         assert!(!dir.path().join("keys").exists(), "a refused start leaves nothing behind");
     }
 
@@ -423,7 +425,7 @@ mod tests {
         let other = init(theirs.path()).unwrap();
         let text = other.token.to_text().to_string();
         let error = load_or_join(&settings(mine.path(), &["127.0.0.1:1"], Some(text))).await.unwrap_err();
-        assert!(matches!(error, SetupError::OtherCluster { .. }), "{error}");
+        assert_matches!(error, SetupError::OtherCluster { .. }, "{error}");
         assert!(load_or_join(&settings(mine.path(), &[], None)).await.is_ok());
     }
 }

@@ -312,6 +312,8 @@ impl Agent {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -319,9 +321,9 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let other = SocketAddr::from(([192, 0, 2, 1], 7400));
         write_mark(data.path(), Some(other)).unwrap();
-        assert!(matches!(refuse_start(data.path()), Err(AgentError::Clone { at, .. }) if at == other));
+        assert_matches!(refuse_start(data.path()), Err(AgentError::Clone { at, .. }) if at == other);
         write_mark(data.path(), None).unwrap();
-        assert!(matches!(refuse_start(data.path()), Err(AgentError::Overtaken { .. })));
+        assert_matches!(refuse_start(data.path()), Err(AgentError::Overtaken { .. }));
         remove_mark(data.path()).unwrap();
         assert!(refuse_start(data.path()).is_ok());
     }

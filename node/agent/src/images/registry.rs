@@ -4,7 +4,6 @@
 //! the host and every container with the host's network could read and replace images.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -77,7 +76,7 @@ async fn accept(listener: TcpListener, registry: Arc<Registry>) {
         let registry = Arc::clone(&registry);
         tokio::spawn(async move {
             let _place = place;
-            let service = service_fn(|request| async { Ok::<_, Infallible>(registry.answer(request).await) });
+            let service = service_fn(|request| async { Ok::<_, !>(registry.answer(request).await) });
             let mut server = http1::Builder::new();
             // Clients keep idle connections open, which would use up the connection limit.
             server.timer(TokioTimer::new()).keep_alive(false).max_buf_size(64 * 1024);

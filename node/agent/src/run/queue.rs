@@ -126,6 +126,7 @@ pub(super) fn answer_listing(rows: Rows, clients: Vec<oneshot::Sender<Bytes>>) {
 
 #[cfg(test)]
 mod tests {
+
     use futures_util::FutureExt as _;
 
     use super::super::call::Listing;

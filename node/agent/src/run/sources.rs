@@ -121,6 +121,7 @@ impl Sources {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[tokio::test]

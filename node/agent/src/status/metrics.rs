@@ -154,7 +154,7 @@ fn render(families: &[(&str, Kind, &str)], samples: impl Fn(&str) -> Vec<Sample>
         };
         // Writing to a string does not fail.
         let _infallible = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (labels, value) in samples(name.strip_prefix("dunlin_").unwrap_or(name)) {
+        for (labels, value) in samples(name.trim_prefix("dunlin_")) {
             let _infallible = writeln!(out, "{name}{labels} {value}");
         }
     }

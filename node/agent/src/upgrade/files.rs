@@ -295,6 +295,8 @@ async fn write_new(mut from: impl AsyncRead + Unpin, path: &Path) -> io::Result<
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn files(dir: &Path, staged: &[u8]) -> UpgradeFiles {
@@ -310,7 +312,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = files(dir.path(), b"damaged");
         let checked = files.check_staged(&Digest::of(b"new"), RUNNING.as_ref());
-        assert!(matches!(checked, Err(UpgradeError::WrongDigest { .. })), "{checked:?}");
+        assert_matches!(checked, Err(UpgradeError::WrongDigest { .. }));
         assert!(!files.staged.exists());
     }
 

@@ -1,6 +1,5 @@
 //! The options of `dunlin notify`.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -50,7 +49,7 @@ pub(crate) enum Notify {
 #[derive(Debug, Args)]
 pub(crate) struct NotifyAdd {
     /// The URL, or `-` to read it from standard input
-    #[arg(value_parser = |text: &str| Ok::<_, Infallible>(Password(text.to_owned())))]
+    #[arg(value_parser = |text: &str| Ok::<_, !>(Password(text.to_owned())))]
     pub(crate) url: Password,
     /// Name the receiver [default: its format]
     #[arg(long)]

@@ -352,6 +352,8 @@ fn is_refused(row: &AllocationRow) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clap::{CommandFactory as _, Parser as _};
     use dunlin_api::read_lenient;
     use dunlin_gossip::model::{Job, Mode, Workload};
@@ -384,11 +386,9 @@ mod tests {
         let timeout = Some(Duration::from_secs(600));
         assert_eq!(found.mode, Mode::Job(Job { backoff_limit: 2, timeout, ..Job::default() }));
         let image = service("--image alpine:3").expect("an image has its own command");
-        assert!(matches!(image.spec.workload, Workload::Docker(image) if image.command.is_none()));
+        assert_matches!(image.spec.workload, Workload::Docker(image) if image.command.is_none());
         // Options after the program belong to the program.
-        assert!(
-            matches!(service("cat --rm -it").expect("fine").spec.workload, Workload::Exec(exec) if exec.argv.len() == 3)
-        );
+        assert_matches!(service("cat --rm -it").expect("fine").spec.workload, Workload::Exec(exec) if exec.argv.len() == 3);
     }
 
     #[test]
@@ -474,7 +474,7 @@ mod tests {
             was_up.then(|| if request.contains("allocations") { ENDED.to_owned() } else { String::new() })
         });
         let ended = JobFollower::new(&crate::client::local(&dir), "shop/x").follow_to_exit(7, None);
-        assert!(matches!(ended, Ok(Some(Ok(_)))), "{ended:?}");
+        assert_matches!(ended, Ok(Some(Ok(_))));
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 

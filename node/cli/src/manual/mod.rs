@@ -73,7 +73,7 @@ fn closing_sections(command: &Command) -> Vec<Section> {
     let section = |block: &str| {
         let mut lines = block.lines();
         let title = lines.next()?.trim_end_matches(':').to_owned();
-        Some(Section { title, lines: lines.map(|line| line.strip_prefix("  ").unwrap_or(line).to_owned()).collect() })
+        Some(Section { title, lines: lines.map(|line| line.trim_prefix("  ").to_owned()).collect() })
     };
     text.split("\n\n").filter_map(section).collect()
 }

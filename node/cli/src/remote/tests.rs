@@ -1,5 +1,6 @@
 //! Tests of a session with a relay in the same process, and a listener in place of the agent.
 
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
@@ -97,7 +98,7 @@ fn dropping_a_stalled_stream_closes_the_agents_connection() {
     fill(&agent);
     drop(command);
     let ended = agent.read(&mut [0]).map_err(|error| error.kind());
-    assert!(matches!(ended, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
+    assert_matches!(ended, Ok(0) | Err(std::io::ErrorKind::ConnectionReset));
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn refused_stream_leaves_the_session_open() {
     let Fixture { session, agent, _dir: dir, .. } = Fixture::start();
     drop(agent);
     std::fs::remove_file(dir.path().join("dunlin.sock")).expect("the socket");
-    assert!(matches!(session.open(), Err(OpenError::Refused(refusal)) if !refusal.is_denied));
+    assert_matches!(session.open(), Err(OpenError::Refused(refusal)) if !refusal.is_denied);
     let _restarted = UnixListener::bind(dir.path().join("dunlin.sock")).expect("a socket");
     assert!(session.open().is_ok());
 }
@@ -128,7 +129,7 @@ fn lost_link_ends_streams_and_session() {
     let (mut command, _agent) = fixture.open();
     fixture.link.shutdown(std::net::Shutdown::Both).expect("it is open");
     assert_eq!(command.read(&mut [0]).expect("the end"), 0);
-    assert!(matches!(fixture.session.open(), Err(OpenError::Lost)));
+    assert_matches!(fixture.session.open(), Err(OpenError::Lost));
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn list_fields(stack: &StackName, definition: Definition<'_>) -> BTreeMap<String
     fields.insert(RESTARTED.to_string(), spec.restarted_ms.into());
     fields.insert("default port of routes".to_string(), spec.routes_to_lowest_port.into());
     let mut add_file = |path: &str, hash: u64| {
-        let name = path.strip_prefix(FILES).unwrap_or(path).trim_end_matches('/');
+        let name = path.trim_prefix(FILES).trim_end_matches('/');
         // A file such as `command` must not hide the key of that name.
         let name = if fields.contains_key(name) { format!("./{name}") } else { name.to_string() };
         fields.insert(name, hash.into());

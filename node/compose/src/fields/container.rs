@@ -210,7 +210,7 @@ fn is_among(word: &str, words: &str) -> bool {
 
 fn capability(text: &str) -> Option<String> {
     let upper = text.to_ascii_uppercase();
-    let short = upper.strip_prefix("CAP_").unwrap_or(&upper);
+    let short = upper.trim_prefix("CAP_");
     is_among(short, CAPABILITIES).then(|| short.to_string())
 }
 

@@ -117,7 +117,7 @@ fn is_rewritten_by_compose(value: &Node) -> bool {
 
 /// True if Go prints a number like this. It uses an exponent for a fraction below 0.0001 or above a million.
 fn is_printed_by_go(number: &str) -> bool {
-    let Some((whole, fraction)) = number.strip_prefix('-').unwrap_or(number).split_once('.') else {
+    let Some((whole, fraction)) = number.trim_prefix('-').split_once('.') else {
         return number.parse::<i64>().is_ok_and(|n| n.to_string() == number)
             || number.parse::<u64>().is_ok_and(|n| n.to_string() == number);
     };

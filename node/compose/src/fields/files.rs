@@ -70,7 +70,7 @@ fn file(item: &Value<'_>, folder: &str, text: &str, log: &mut Log<'_>) -> Option
 fn mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
     let text = value.scalar(log, "permissions", MODE)?;
     let is_octal = text.starts_with('0') || matches!(&value.node.kind, Kind::Scalar(scalar) if !scalar.plain);
-    let digits = text.strip_prefix("0o").unwrap_or(text);
+    let digits = text.trim_prefix("0o");
     let found = u32::from_str_radix(digits, if is_octal { 8 } else { 10 }).ok().filter(|mode| *mode <= 0o7777);
     match found {
         Some(mode) if !is_octal => {

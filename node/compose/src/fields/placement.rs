@@ -189,7 +189,7 @@ fn toleration(value: &Value<'_>, log: &mut Log<'_>) -> Option<Toleration> {
 fn label(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let remedy = "write a label's name, as in zone";
     let text = value.text(log, remedy)?;
-    let label = text.strip_prefix("node.labels.").unwrap_or(text);
+    let label = text.trim_prefix("node.labels.");
     if !is_label(label) {
         value.error(log, format!("{} is not a valid label", quoted(text)), remedy);
         return None;

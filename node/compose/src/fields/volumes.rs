@@ -313,7 +313,7 @@ fn short<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t s
 }
 
 fn is_propagation(word: &str) -> bool {
-    matches!(word.strip_prefix('r').unwrap_or(word), "private" | "shared" | "slave")
+    matches!(word.trim_prefix('r'), "private" | "shared" | "slave")
 }
 
 /// Reads the long form. Returns the mount, and the volume's name if it has one.

@@ -215,7 +215,7 @@ pub(crate) fn stop(fields: &Fields<'_>, is_process: bool, log: &mut Log<'_>) -> 
 fn signal(value: &Value<'_>, is_process: bool, log: &mut Log<'_>) -> Option<String> {
     let text = value.scalar(log, "a signal", SIGNAL)?;
     let upper = text.to_ascii_uppercase();
-    let short = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let short = upper.trim_prefix("SIG");
     let by_number = || text.parse::<usize>().ok().and_then(|n| n.checked_sub(1)).and_then(|i| SIGNALS.get(i)).copied();
     let real_time = Some(short).filter(|name| !is_process && is_real_time(name));
     let found = SIGNALS.iter().copied().find(|name| *name == short).or_else(by_number).or(real_time);

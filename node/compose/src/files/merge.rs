@@ -190,7 +190,7 @@ fn identity(key: &str, item: &Node) -> Option<String> {
         ("configs" | "secrets", Kind::Map(_)) => {
             let target = Some(of("target")).filter(|target| !target.is_empty()).unwrap_or_else(|| of("source"));
             let folder = if key == "configs" { "/" } else { "/run/secrets/" };
-            Some(target.strip_prefix(folder).unwrap_or(target).to_string())
+            Some(target.trim_prefix(folder).to_string())
         }
         (_, Kind::Scalar(scalar)) => Some(scalar.text.clone()),
         (_, Kind::List(_) | Kind::Map(_)) => None,

@@ -1,5 +1,7 @@
 //! Tests the `build` key.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{Content, Ulimit};
 
 use super::*;
@@ -154,5 +156,5 @@ fn invalid_build_is_refused_with_position() {
 fn invalid_build_with_image_is_ignored_with_warning() {
     let project = parse_ok(&wrap("image: i\nbuild: {contxt: .}"));
     assert!(project.builds.is_empty());
-    assert!(matches!(project.warnings.as_slice(), [one] if one.what.contains("'build' is ignored")));
+    assert_matches!(project.warnings.as_slice(), [one] if one.what.contains("'build' is ignored"));
 }

@@ -1,5 +1,7 @@
 //! The users of the engine's socket, and `x-dunlin.docker`.
 
+use std::assert_matches;
+
 use dunlin_core::docker::{EXPOSE_LABEL, cluster_socket_constraint};
 use dunlin_gossip::model::DockerView;
 
@@ -20,7 +22,7 @@ fn view_of(image: &str, keys: &str) -> (DockerView, Vec<String>) {
 
 fn assert_warns(found: (DockerView, Vec<String>), view: DockerView, start: &str) {
     assert_eq!(found.0, view);
-    assert!(matches!(&found.1[..], [one] if one.starts_with(start)), "{:?}", found.1);
+    assert_matches!(&found.1[..], [one] if one.starts_with(start), "{:?}", found.1);
 }
 
 #[test]

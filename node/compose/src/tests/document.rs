@@ -1,5 +1,7 @@
 //! The file as a whole: refused and unknown keys, interpolation, anchors, and the order of errors.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -136,9 +138,7 @@ fn anchors_and_merge_keys_are_resolved() {
     let by_name: BTreeMap<&str, &Service> = project.services.iter().map(|(k, v)| (k.as_str(), v)).collect();
     assert_eq!(by_name["s"].spec.restart.condition, RestartCondition::None);
     assert_eq!((by_name["s"].spec.environment["A"].as_str(), by_name["s"].spec.environment["B"].as_str()), ("1", "3"));
-    assert!(
-        matches!(&by_name["t"].spec.workload, Workload::Docker(i) if i.image == "i" && argv(by_name["t"]) == ["c"])
-    );
+    assert_matches!(&by_name["t"].spec.workload, Workload::Docker(i) if i.image == "i" && argv(by_name["t"]) == ["c"]);
     parse_ok("x-base: &base {image: i}\nservices:\n  s:\n    !!merge <<: *base\n");
     let wrong = "x-b: &b\n  image: i\n  models: m\nservices:\n  s: *b\n  t: *b\n";
     check_text(wrong, &["3:3: services.s.models: models are not supported"]);

@@ -1,5 +1,7 @@
 //! Input that Docker Compose accepts and dunlin simplifies, either silently or with one warning.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Parses a container service with these lines, and returns it with its warnings.
@@ -65,7 +67,7 @@ fn unsupported_value_is_approximated_with_one_warning() {
     ] {
         let (service, warnings) = read_service(written);
         assert_eq!(service, image(meant), "{written}");
-        assert!(matches!(warnings.as_slice(), [one] if one.starts_with(warning)), "{written}: {warnings:?}");
+        assert_matches!(warnings.as_slice(), [one] if one.starts_with(warning), "{written}: {warnings:?}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! The networks of a service and its names in them.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{Attachment, EndpointMode, NetworkName, NetworkRef, ServiceName, ServiceNetworks};
 
 use super::*;
@@ -93,7 +95,7 @@ fn key_without_an_effect_gets_one_warning() {
         ("networks: {default: {interface_name: eth7}}", "", "'interface_name' has no effect"),
     ] {
         let found = parse_ok(&file(keys, declared)).warnings;
-        assert!(matches!(found.as_slice(), [one] if one.what.starts_with(what)), "{found:?}");
+        assert_matches!(found.as_slice(), [one] if one.what.starts_with(what), "{found:?}");
     }
 }
 

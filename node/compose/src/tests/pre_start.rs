@@ -1,5 +1,7 @@
 //! `pre_start`: the jobs that its steps become.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{ContainerOption, ServiceName, StartCondition};
 
 use super::*;
@@ -85,7 +87,7 @@ fn change_of_the_service_or_a_step_runs_all_again_but_scaling_does_not() {
 #[test]
 fn step_of_a_global_service_runs_on_each_node() {
     let project = parse_ok(&wrap("image: i\ndeploy: {mode: global}\npre_start: [{command: a}]"));
-    assert!(matches!(get(&project, "s-pre-start-1").mode, Mode::GlobalJob(_)));
+    assert_matches!(get(&project, "s-pre-start-1").mode, Mode::GlobalJob(_));
 }
 
 #[test]

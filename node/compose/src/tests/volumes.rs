@@ -1,5 +1,7 @@
 //! Volumes: mounts, the constraints on their data, and errors.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{HostPath, Mount, MountSource, Volume};
 
 use super::*;
@@ -248,6 +250,6 @@ fn protect_is_refused_for_unknown_levels_shared_data_and_contradictions() {
         (&both, "{}", "another mount gives /srv/a a different level"),
     ] {
         let errors = read(&file(mounts, volumes)).expect_err(problem);
-        assert!(matches!(&errors[..], [error] if error.what.contains(problem)), "{errors:?}");
+        assert_matches!(&errors[..], [error] if error.what.contains(problem), "{errors:?}");
     }
 }

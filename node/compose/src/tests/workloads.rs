@@ -1,5 +1,7 @@
 //! The keys for commands, environment, health checks, restarts and labels: their meaning and their errors.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -36,8 +38,8 @@ fn command_and_entrypoint_are_parsed_or_refused() {
     for (body, expect) in cases {
         assert_eq!(argv(&service(body)), *expect, "{body}");
     }
-    assert!(matches!(image("command: []").spec.workload, Workload::Docker(i) if i.command == Some(vec![])));
-    assert!(matches!(image("command:").spec.workload, Workload::Docker(i) if i.command.is_none()));
+    assert_matches!(image("command: []").spec.workload, Workload::Docker(i) if i.command == Some(vec![]));
+    assert_matches!(image("command:").spec.workload, Workload::Docker(i) if i.command.is_none());
     check(&[
         ("command: \"a 'b\"", &["4:14: services.s.command: a ' is never closed"]),
         ("command: a\\", &["4:14: services.s.command: the command ends in a lone backslash"]),

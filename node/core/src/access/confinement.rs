@@ -72,7 +72,7 @@ pub fn list_violations(key: &ServiceKey, spec: &ServiceSpec, grant: &Grant) -> V
 }
 
 pub(crate) fn may_mount(path: &str, stack: &StackName, grant: &Grant) -> bool {
-    folders::is_of_stack(path, stack) || grant.paths.contains(path.strip_suffix('/').unwrap_or(path))
+    folders::is_of_stack(path, stack) || grant.paths.contains(path.trim_suffix('/'))
 }
 
 #[rustfmt::skip]

@@ -519,6 +519,8 @@ impl UpdateGate {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -529,7 +531,7 @@ mod tests {
             let mut effects = GateEffects::default();
             let mut state = PointState::Saving(NodeId([1; 16]));
             gate.follow_save(UpdateId(1), GroupId(2), &mut state, &mut effects);
-            assert!(matches!(state, PointState::Saving(_)));
+            assert_matches!(state, PointState::Saving(_));
 
             gate.on_saved(UpdateId(1), GroupId(2), result, Instant::ZERO);
             gate.follow_save(UpdateId(1), GroupId(2), &mut state, &mut effects);

@@ -320,6 +320,8 @@ pub(crate) fn participants(list: &VoterList) -> BTreeSet<NodeId> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use dunlin_gossip::rng::{Rng, Seed};
     use dunlin_gossip::time::Duration;
 
@@ -823,7 +825,7 @@ mod tests {
         assert_eq!(ask(1, 1_000, [4, 3, 3]), None, "most do not know it yet");
         assert_eq!(ask(2, 2_000, [4, 4, 3]), None, "the pause begins now");
         assert_eq!(ask(3, 12_000, [4, 4, 3]), None);
-        assert!(matches!(ask(4, 13_000, [4, 4, 4]), Some(Step::Propose(..))));
+        assert_matches!(ask(4, 13_000, [4, 4, 4]), Some(Step::Propose(..)));
         assert_eq!(ask(5, 14_000, [4, 5, 5]), None, "promises under a later list do not count");
     }
 }

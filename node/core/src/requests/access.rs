@@ -90,7 +90,7 @@ pub fn check_rollback(view: &View, grant: &Grant, rollback: &StackRollback) -> R
 /// The user was given other stacks.
 pub fn check_visible(grant: &Grant, stack: &StackName) -> Result<(), Rejection> {
     let other = || AccessRejection::OtherStack { what: format!("stack {stack}") }.into();
-    grant.covers(stack.as_str()).then_some(()).ok_or_else(other)
+    grant.covers(stack.as_str()).ok_or_else(other)
 }
 
 /// Checks that a user may change a stack, enter its containers and read its secrets.

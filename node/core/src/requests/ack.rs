@@ -249,6 +249,8 @@ pub(crate) struct AckPolicy {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::contract::RejectionKind;
 
@@ -326,6 +328,6 @@ mod tests {
         let mut acks = acks(1);
         acks.durable(PersistSeq(2));
         let replies = answers(&mut acks, 100);
-        assert!(matches!(replies.as_slice(), [(_, Reply::Rejected(p))] if p.kind() == RejectionKind::TimedOut));
+        assert_matches!(replies.as_slice(), [(_, Reply::Rejected(p))] if p.kind() == RejectionKind::TimedOut);
     }
 }

@@ -172,6 +172,8 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::view::dependency::tests::waiting;
 
@@ -189,7 +191,7 @@ mod tests {
         for (name, settled) in [("a", StackState::Lacks(key("b").service)), ("c", StackState::Lacks(key("b").service))]
         {
             view.registers.insert(key(name), register.clone());
-            assert!(matches!(view.settle_service(&key(name)), Change::Nothing));
+            assert_matches!(view.settle_service(&key(name)), Change::Nothing);
             assert_eq!(view.settled[&stack], settled);
         }
         view.registers.insert(key("b"), register);

@@ -2,6 +2,7 @@
 
 mod backups;
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
@@ -209,10 +210,10 @@ fn host_paths_are_read_whole_or_in_part() {
         assert_eq!(fixture.restore(&point, volume).unwrap(), describe(&fixture.path(source)));
     }
     for volume in ["/srv", "/srv/app/link", "/srv/app/a.b/x", "/srv/app/../app", "data/b", "other"] {
-        assert!(matches!(fixture.restore(&point, volume), Err(CopyError::History(HistoryError::NoVolume(_)))));
+        assert_matches!(fixture.restore(&point, volume), Err(CopyError::History(HistoryError::NoVolume(_))));
     }
     let nested = fixture.save_as(PointKind::Last, &[("/srv/a", "data/a"), ("/srv", "data")]);
-    assert!(matches!(nested, Err(CopyError::History(HistoryError::InvalidRoot(_)))));
+    assert_matches!(nested, Err(CopyError::History(HistoryError::InvalidRoot(_))));
 }
 
 #[test]
@@ -296,7 +297,7 @@ fn cancelled_save_leaves_no_point_and_prune_deletes_its_packs() {
     let saved = fixture
         .history
         .save(Point::new(Wall(0), PointKind::Hourly), "", &roots, &|| calls.replace(calls.get() + 1) > 135);
-    assert!(matches!(saved, Err(CopyError::Cancelled)));
+    assert_matches!(saved, Err(CopyError::Cancelled));
     assert_eq!(History::list(&fixture.path("history")).unwrap(), []);
     let partial = fixture.list_files(DATA)[0].with_extension("partial");
     fs::write(&partial, "half").unwrap();
@@ -311,7 +312,7 @@ fn flipped_byte_fails_a_read_until_a_set_aside_point_replaces_the_chunk() {
     fs::write(fixture.path("data/db"), make_noise(1, 2)).unwrap();
     let point = fixture.save();
     flip_byte(&fixture.list_files(DATA)[0], 100);
-    assert!(matches!(fixture.restore(&point, "data"), Err(CopyError::History(HistoryError::Damaged(_)))));
+    assert_matches!(fixture.restore(&point, "data"), Err(CopyError::History(HistoryError::Damaged(_))));
     fixture.save_as(PointKind::SetAside, &[("data", "data")]).unwrap();
     fixture.assert_restores_data(&point);
 }
@@ -322,7 +323,7 @@ fn missing_pack_fails_a_read_until_the_next_save() {
     fs::write(fixture.path("data/db"), make_noise(1, 2)).unwrap();
     let point = fixture.save();
     fs::remove_file(&fixture.list_files(DATA)[0]).unwrap();
-    assert!(matches!(fixture.restore(&point, "data"), Err(CopyError::History(HistoryError::Missing(_)))));
+    assert_matches!(fixture.restore(&point, "data"), Err(CopyError::History(HistoryError::Missing(_))));
     fixture.save();
     fixture.assert_restores_data(&point);
 }
@@ -335,7 +336,7 @@ fn damaged_snapshot_stops_a_prune_and_hides_no_other_point() {
     flip_byte(&fixture.list_files(SNAPSHOTS)[0], 20);
     fs::remove_file(fixture.path("data/db")).unwrap();
     let second = fixture.save();
-    assert!(matches!(fixture.history.remove(&[]), Err(CopyError::History(HistoryError::Damaged(_)))));
+    assert_matches!(fixture.history.remove(&[]), Err(CopyError::History(HistoryError::Damaged(_))));
     assert!(fixture.count_stored() > 2 * CHUNK);
     assert_eq!(History::list(&fixture.path("history")).unwrap(), [second]);
 }

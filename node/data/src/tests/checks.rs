@@ -1,5 +1,6 @@
 //! Tests that a check finds each kind of wrong copy, and nothing else.
 
+use std::assert_matches;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -58,7 +59,7 @@ fn check_finds_damage_of_the_copy_and_the_next_stream_repairs_it() {
         check(&mut sender).unwrap();
         damage(&hosts.copy().join("folder/table"));
         let found = check(&mut sender);
-        assert!(matches!(found, Err(CopyError::Damaged(_))), "{found:?}");
+        assert_matches!(found, Err(CopyError::Damaged(_)));
         drop(sender);
         make_cut(&mut hosts.connect());
         hosts.assert_same();
@@ -97,7 +98,7 @@ fn check_finds_a_write_that_the_sender_could_not_see() {
         hosts.assert_same();
         return;
     }
-    assert!(matches!(found, Err(CopyError::MissedWrite(_))), "{found:?}");
+    assert_matches!(found, Err(CopyError::MissedWrite(_)));
     assert!(hosts.group_copy.points().unwrap()[0].is_suspect);
 }
 
@@ -117,7 +118,7 @@ fn finding_of_a_check_survives_the_rename_of_its_folder() {
     match try_cut(&mut sender) {
         // Without fanotify or reliable stamps, the sender reads the file again.
         Ok(_) => hosts.assert_same(),
-        Err(error) => assert!(matches!(error, CopyError::MissedWrite(_)), "{error:?}"),
+        Err(error) => assert_matches!(error, CopyError::MissedWrite(_)),
     }
 }
 

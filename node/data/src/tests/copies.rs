@@ -1,5 +1,6 @@
 //! Tests single copies, from the first byte to their installation.
 
+use std::assert_matches;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -82,7 +83,7 @@ fn write_during_the_last_pass_fails_the_copy() {
     let stream = hosts.listen();
     let output = Intruder(stream.try_clone().unwrap(), Some(move || file.write_all_at(b"x", 0).unwrap()));
     let sender = hosts.start(Channel::new(stream, output), Idle(Vec::new())).unwrap();
-    assert!(matches!(sender.finish(), Err(CopyError::Changed(_))));
+    assert_matches!(sender.finish(), Err(CopyError::Changed(_)));
 }
 
 #[test]
@@ -92,7 +93,7 @@ fn copy_with_a_foreign_file_is_not_sealed() {
     let mut sender = hosts.connect();
     make_cut(&mut sender);
     fs::write(hosts.copy().join("stranger"), "b").unwrap();
-    assert!(matches!(sender.finish(), Err(CopyError::Mismatch(_))));
+    assert_matches!(sender.finish(), Err(CopyError::Mismatch(_)));
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn install_keeps_other_data_and_can_be_repeated() {
     let [staging, destination, aside] = ["standby/staging", "destination", "aside"].map(|name| hosts.path(name));
     fs::create_dir(&destination).unwrap();
     fs::write(destination.join("file"), "old").unwrap();
-    assert!(matches!(install(&staging, id, &destination, None), Err(CopyError::Occupied(_))));
+    assert_matches!(install(&staging, id, &destination, None), Err(CopyError::Occupied(_)));
     for _ in 0..2 {
         assert!(install(&staging, id, &destination, Some(&aside)).unwrap());
         assert_eq!(describe(&destination), describe(&hosts.path("original")));
@@ -122,7 +123,7 @@ fn new_folder_at_the_destination_is_not_taken_for_a_lost_copy() {
     fs::remove_dir(hosts.copy()).unwrap();
     fs::create_dir(hosts.path("destination")).unwrap();
     let installed = install(&hosts.path("standby/staging"), id, &hosts.path("destination"), None);
-    assert!(matches!(installed, Err(CopyError::Lost(_))));
+    assert_matches!(installed, Err(CopyError::Lost(_)));
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn destination_on_another_mount_is_found_beforehand() {
     }
     assert_eq!(fs::read_dir(hosts.folder.path()).unwrap().count(), 1, "nothing is left behind");
     for destination in ["/proc", "/proc/missing"] {
-        assert!(matches!(check_destination(&staging, Path::new(destination)), Err(CopyError::OtherMount(_))));
+        assert_matches!(check_destination(&staging, Path::new(destination)), Err(CopyError::OtherMount(_)));
     }
 }
 
@@ -217,7 +218,7 @@ fn receiver_writes_nothing_outside_its_staging_folder() {
             channel.queue(&Command::Open(Path::new("").into(), Kind::Folder), &[]);
             channel.queue(&Command::Open(Path::new("link").into(), Kind::Link { target }), &[]);
             channel.send_now(&command).unwrap();
-            assert!(matches!(channel.read_reply(), Err(CopyError::Peer(_))), "{path:?}");
+            assert_matches!(channel.read_reply(), Err(CopyError::Peer(_)), "{path:?}");
             assert_eq!(describe(&hosts.path("outside")), outside, "{path:?}");
         }
     }
@@ -258,7 +259,7 @@ fn links_pipes_and_odd_names_are_copied_as_they_are() {
 fn copy_is_not_cleared_during_a_stream() {
     let mut hosts = Hosts::new();
     let _sender = hosts.connect();
-    assert!(matches!(hosts.group_copy.clear(), Err(CopyError::Busy)));
+    assert_matches!(hosts.group_copy.clear(), Err(CopyError::Busy));
 }
 
 #[test]

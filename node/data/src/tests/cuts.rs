@@ -1,5 +1,7 @@
 //! Tests what a stream of cuts costs, marks and saves.
 
+use std::assert_matches;
+
 use super::*;
 use crate::root::write_mark;
 use crate::tree::Entry;
@@ -148,7 +150,7 @@ fn stream_ends_if_the_one_before_has_made_a_cut_since_its_offer() {
     let mut sender = hosts.connect();
     hosts.branch_off(2);
     write_mark(&Entry::open_root(&hosts.path("original")).unwrap(), &hosts.lineage.mark_at(1)).unwrap();
-    assert!(matches!(sender.cut(), Err(CopyError::Busy)));
+    assert_matches!(sender.cut(), Err(CopyError::Busy));
 }
 
 #[test]
@@ -161,7 +163,7 @@ fn replaced_root_ends_the_stream_and_the_copy_stays() {
     let_stamps_settle();
     fs::remove_dir_all(hosts.path("original")).unwrap();
     fs::create_dir(hosts.path("original")).unwrap();
-    assert!(matches!(sender.cut(), Err(CopyError::Replaced(_))));
+    assert_matches!(sender.cut(), Err(CopyError::Replaced(_)));
     assert_eq!(hosts.describe_copy(), last);
 }
 
@@ -256,7 +258,7 @@ fn absorbed_data_is_no_cut_and_is_not_sent_again() {
         write_blocks(&hosts.path(path), 10);
     }
     hosts.group_copy.absorb(&hosts.path("old"), &hosts.path("standby/staging")).unwrap();
-    assert!(matches!(hosts.group_copy.seal(), Err(CopyError::Incomplete)));
+    assert_matches!(hosts.group_copy.seal(), Err(CopyError::Incomplete));
     hosts.connect().finish().unwrap();
     assert!(hosts.sent() < BLOCK, "{}", hosts.sent());
     hosts.assert_same();
@@ -338,7 +340,7 @@ fn stream_ends_if_its_root_is_rolled_back() {
         if is_written_again {
             fs::write(original.join("file"), "b").unwrap();
         }
-        assert!(matches!(try_cut(&mut sender), Err(CopyError::Replaced(_))));
+        assert_matches!(try_cut(&mut sender), Err(CopyError::Replaced(_)));
         assert_eq!(find_mark(&original), Some(hosts.lineage.mark_at(1)));
         assert_eq!(hosts.group_copy.cut().unwrap().number, 2);
     }

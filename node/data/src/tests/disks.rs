@@ -1,5 +1,6 @@
 //! Tests that a standby refuses a cut that its disk cannot hold, and keeps the last one.
 
+use std::assert_matches;
 use std::ffi::CStr;
 use std::process::Command;
 
@@ -153,7 +154,7 @@ fn cut_that_does_not_fit_is_refused_and_the_last_one_stays() {
             fs::write(hosts.path("original/a"), "new").unwrap();
             write_blocks(&hosts.path("original/table"), blocks);
             let refused = try_cut(&mut sender);
-            assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
+            assert_matches!(refused, Err(CopyError::PeerFull(_)));
             hosts.restart();
             assert!(fs::metadata(hosts.path("standby/copy/journal")).unwrap().len() < BLOCK);
             assert_eq!(hosts.group_copy.seal().unwrap().number, 1);
@@ -169,7 +170,7 @@ fn cut_that_fits_only_while_it_is_compressed_is_refused() {
         make_cut(&mut sender);
         fs::write(hosts.path("original/table"), vec![7; 3 << 20]).unwrap();
         let refused = try_cut(&mut sender);
-        assert!(matches!(refused, Err(CopyError::PeerFull(_))), "{refused:?}");
+        assert_matches!(refused, Err(CopyError::PeerFull(_)));
     });
 }
 

@@ -1,5 +1,7 @@
 //! Tests cuts on hosts whose kernel refuses some calls. Each test limits its own thread, and those that it starts.
 
+use std::assert_matches;
+
 use rustix::fs::XattrFlags;
 use rustix::thread::CapabilitySet;
 
@@ -84,7 +86,7 @@ fn cut_fails_if_the_files_of_a_writer_are_hidden() {
         drop_capabilities(CapabilitySet::SYS_PTRACE);
         let outcome = hosts.connect_with(Idle(vec![writer.id()])).cut();
         writer.wait().unwrap();
-        assert!(matches!(outcome, Err(CopyError::Writers(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(CopyError::Writers(_)));
     });
 }
 

@@ -1,5 +1,7 @@
 //! Tests the marks of a folder that stays unchanged beside a busy one.
 
+use std::assert_matches;
+
 use super::*;
 use crate::root::write_mark;
 use crate::tree::{Entry, stamp_of};
@@ -51,7 +53,7 @@ fn snapshot_from_before_a_change_does_not_get_the_mark_of_the_last_cut() {
         add_and_cut(hosts, sender, "original/b");
         write_mark(&Entry::open_root(&hosts.path("original2")).unwrap(), &hosts.lineage.mark_at(1)).unwrap();
         assert_eq!(read_mark_for_offer(hosts), 1);
-        assert!(matches!(try_cut(sender), Err(CopyError::Replaced(_))));
+        assert_matches!(try_cut(sender), Err(CopyError::Replaced(_)));
     });
 }
 

@@ -1,5 +1,7 @@
 //! Tests that a stream reads only the files that the last one has left in doubt.
 
+use std::assert_matches;
+
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -111,7 +113,7 @@ fn stream_after_a_failed_check_reads_everything() {
         make_cut(&mut sender);
         sender.begin_check();
         // The damage is still there, so the receiver has not read the file either.
-        assert!(matches!(sender.check_some(), Err(CopyError::Damaged(_))));
+        assert_matches!(sender.check_some(), Err(CopyError::Damaged(_)));
         drop(sender);
         assert_eq!(reconnect(hosts), 2);
     });

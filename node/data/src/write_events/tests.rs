@@ -1,5 +1,6 @@
 //! Tests the watches against the running kernel, on ext4 and XFS.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
@@ -258,7 +259,7 @@ fn failed_proof_gives_unknown_for_good() {
         for _ in 0..3 {
             assert_eq!(watched.watch.take(), Written::Unknown);
         }
-        assert!(matches!(watched.watch.probe.prove(), Err(Unavailable::Unreported { .. })));
+        assert_matches!(watched.watch.probe.prove(), Err(Unavailable::Unreported { .. }));
     });
 }
 
@@ -342,5 +343,5 @@ fn scattered_writes_merge_into_a_bounded_cover() {
 #[test]
 fn file_on_another_file_system_is_unavailable() {
     let open = |path| Entry::open_root(Path::new(path)).unwrap();
-    assert!(matches!(FileWatch::start(&open("/proc/version"), &open("/proc")), Err(Unavailable::Unsupported)));
+    assert_matches!(FileWatch::start(&open("/proc/version"), &open("/proc")), Err(Unavailable::Unsupported));
 }

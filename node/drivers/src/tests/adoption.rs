@@ -1,5 +1,6 @@
 //! Tests of adoption at agent startup, when the state of earlier workloads is hard or impossible to find out.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::future::pending;
@@ -295,7 +296,7 @@ async fn secrets_are_removed_even_if_container_removal_hangs() {
     dirs.make(alloc, 1).unwrap();
     let engine = engine(dir.path(), json!([container("c1", alloc, "exited")]), "DELETE /");
     let (drivers, mut events) = start(dir.path(), engine).await;
-    assert!(matches!(next(&mut events).await, DriverEvent::Adopted(found) if found.len() == 1));
+    assert_matches!(next(&mut events).await, DriverEvent::Adopted(found) if found.len() == 1);
     drivers.command(DriverCommand::Forget { alloc });
     until_true("its files to be gone", TIMEOUT, async || !dirs.work(alloc).exists()).await;
 }

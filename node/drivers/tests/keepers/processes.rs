@@ -4,6 +4,7 @@ mod descendants;
 mod mounts;
 mod user;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::panic::resume_unwind;
@@ -565,7 +566,7 @@ async fn command_probe_runs_in_process_environment() {
             break;
         }
     }
-    assert!(matches!(&slow, ProbeOutcome::Failed(text) if text.contains("no answer within")), "{slow:?}");
+    assert_matches!(&slow, ProbeOutcome::Failed(text) if text.contains("no answer within"));
     let pid = std::fs::read_to_string(host.dir.join(format!("allocs/{}/work/pid", alloc()))).unwrap();
     until_true("the end of the probe", TIMEOUT, async || !runs(pid.trim())).await;
 }
@@ -618,7 +619,7 @@ async fn repeated_and_late_commands_are_safe() {
     host.run(1, "while :; do sleep 0.01; done").await;
     host.run(1, "is not started again").await;
     host.drivers.command(DriverCommand::Start(Box::new(spec(2, "true"))));
-    assert!(matches!(host.event().await, DriverEvent::StartFailed { attempt: 2, .. }));
+    assert_matches!(host.event().await, DriverEvent::StartFailed { attempt: 2, .. });
     host.stop("KILL", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Signal(9));
     host.stop("KILL", TIMEOUT);
@@ -647,7 +648,7 @@ async fn limits_are_enforced() {
     let mut greedy = spec(1, "x=0123456789abcdef; while [ ${#x} -lt 300000000 ]; do x=$x$x; done; echo had it all");
     greedy.limits = Resources { cpu_milli: 500, memory_bytes: 32 << 20 };
     host.drivers.command(DriverCommand::Start(Box::new(greedy)));
-    assert!(matches!(host.event().await, DriverEvent::Started { .. }));
+    assert_matches!(host.event().await, DriverEvent::Started { .. });
     if host.record(1, "spec")["cgroups"] == serde_json::json!([]) {
         dunlin_test_host::skip_test("limits_are_enforced", "no control group can be made here (not root?)");
         host.stop("KILL", TIMEOUT);
@@ -687,7 +688,7 @@ async fn expired_lease_kills_workload() {
     let (start, _) = leased(1, Duration::from_secs(2));
     let until = dunlin_host::clock::now() + Duration::from_secs(4);
     host.drivers.command(DriverCommand::Start(Box::new(start)));
-    assert!(matches!(host.event().await, DriverEvent::Started { .. }));
+    assert_matches!(host.event().await, DriverEvent::Started { .. });
     host.wait_for_log("stray ").await;
     let log = host.log(None).await;
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until });
@@ -711,7 +712,7 @@ async fn expired_lease_kills_without_agent() {
     let mut host = Host::new().await;
     let (start, until) = leased(1, Duration::from_secs(2));
     host.drivers.command(DriverCommand::Start(Box::new(start)));
-    assert!(matches!(host.event().await, DriverEvent::Started { .. }));
+    assert_matches!(host.event().await, DriverEvent::Started { .. });
     host.wait_for_log("me ").await;
     let pid = pid_in(&host.log(None).await, "me");
     let record = host.dir.join(format!("allocs/{}/1/exit", alloc()));

@@ -144,7 +144,7 @@ fn rebuild_ec_key(key: &PrivateKeyDer<'_>, point: &[u8]) -> Option<PrivateKeyDer
 
     // Some libraries write the number with a sign, or without its leading zeros.
     let number = read_content(list_fields(der).get(1)?);
-    let number = number.strip_prefix(&[0]).unwrap_or(number);
+    let number = number.trim_prefix(&[0]);
     let mut padded = vec![0; size.checked_sub(number.len())?];
     padded.extend(number);
 

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -104,14 +103,14 @@ fn drop_privileges() -> io::Result<()> {
 }
 
 impl Proxy {
-    async fn serve(&'static self, control: std::os::unix::net::UnixListener) -> io::Result<Infallible> {
+    async fn serve(&'static self, control: std::os::unix::net::UnixListener) -> io::Result<!> {
         control.set_nonblocking(true)?;
         spawn_local(self.accept_agents(UnixListener::from_std(control)?));
         // The runtime polls this future whenever any task wakes, so it waits for only one thing.
         spawn_local(self.run_timers()).await?
     }
 
-    async fn run_timers(&self) -> io::Result<Infallible> {
+    async fn run_timers(&self) -> io::Result<!> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

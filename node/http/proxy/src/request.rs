@@ -1,6 +1,5 @@
 //! Answers one request: checks it, finds its route, runs the middlewares, and passes it to a replica.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -71,7 +70,7 @@ pub(crate) fn handle(
     proxy: &'static Proxy,
     client: Rc<Client>,
     request: Request<Incoming>,
-) -> std::pin::Pin<Box<impl Future<Output = Result<Response<ResponseBody>, Infallible>>>> {
+) -> std::pin::Pin<Box<impl Future<Output = Result<Response<ResponseBody>, !>>>> {
     let version = request.version();
     let mut request = request.map(|body| RequestBody::new(body, version == Version::HTTP_2));
     let begun = Exchange::begin(proxy, client, request.method()).map(|mut exchange| {

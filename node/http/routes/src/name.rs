@@ -20,13 +20,13 @@ impl HostName {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
-        let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+        let name = text.trim_suffix('.').to_ascii_lowercase();
         let is_label = |label: &str| {
             (1..=63).contains(&label.len())
                 && !label.starts_with('-')
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
         };
-        (name.len() <= 253 && name.strip_prefix("*.").unwrap_or(&name).split('.').all(is_label)).then_some(Self(name))
+        (name.len() <= 253 && name.trim_prefix("*.").split('.').all(is_label)).then_some(Self(name))
     }
 
     /// The name as text.

@@ -1,5 +1,6 @@
 //! Reads routes in each notation, and chooses among them.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use dunlin_gossip::model::{ServiceSpec, Workload};
@@ -94,7 +95,7 @@ fn middleware_with_an_unknown_kind_or_a_wrong_option_is_refused() {
         "headers.customrequestheaders.Content-Length=1",
     ] {
         let declared = read(&format!("~middlewares.m.{line}"));
-        assert!(matches!(declared.definitions["m"], Definition::Refused(_)), "{line}");
+        assert_matches!(declared.definitions["m"], Definition::Refused(_), "{line}");
     }
 }
 

@@ -195,9 +195,7 @@ impl Lan {
     }
 
     fn wait(&self, what: &str, condition: impl Fn() -> bool) {
-        until(what, PATIENCE, || {
-            condition().then_some(()).ok_or_else(|| format!("{:?}", [self.status(0), self.status(1)]))
-        });
+        until(what, PATIENCE, || condition().ok_or_else(|| format!("{:?}", [self.status(0), self.status(1)])));
     }
 
     /// Returns the owner and the other host, once there is exactly one owner.

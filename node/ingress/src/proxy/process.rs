@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
@@ -38,7 +37,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
     })
 }
 
-async fn serve(control: std::os::unix::net::UnixListener) -> io::Result<Infallible> {
+async fn serve(control: std::os::unix::net::UnixListener) -> io::Result<!> {
     control.set_nonblocking(true)?;
     let control = UnixListener::from_std(control)?;
     let process = Rc::new(RefCell::new(Process {

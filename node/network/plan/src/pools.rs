@@ -191,6 +191,7 @@ fn shuffled(count: u32, hash: u64) -> impl Iterator<Item = u32> {
 #[cfg(test)]
 mod tests {
     use alloc::collections::BTreeSet;
+    use core::assert_matches;
 
     use super::*;
 
@@ -229,9 +230,9 @@ mod tests {
 
     #[test]
     fn ranges_that_cannot_hold_pools_are_refused() {
-        assert!(matches!(Pools::within(cidr("10.1.0.0/24")), Err(PoolError::Size(_))));
-        assert!(matches!(Pools::within(cidr("10.1.2.3/16")), Err(PoolError::HostBits(_))));
-        assert!(matches!(Pools::within(cidr("172.0.0.0/8")), Err(PoolError::Public(_))));
+        assert_matches!(Pools::within(cidr("10.1.0.0/24")), Err(PoolError::Size(_)));
+        assert_matches!(Pools::within(cidr("10.1.2.3/16")), Err(PoolError::HostBits(_)));
+        assert_matches!(Pools::within(cidr("172.0.0.0/8")), Err(PoolError::Public(_)));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Temporarily wrong clocks: how far and for how long their timestamps affect other nodes.
 
+use std::assert_matches;
+
 use super::*;
 use crate::limits::MAX_CLOCK_AHEAD;
 
@@ -65,7 +67,7 @@ fn clock_jump_is_detected_from_the_first_peers_heard() {
     world.act(1, |gossip, now, wall, out| {
         let write = vec![(service("x"), Some(vec![1]))];
         let refusal = gossip.write(now, wall, &Requester::default(), write, out).err();
-        assert!(matches!(refusal, Some(WriteError::ClockOff { ahead: true, .. })), "{refusal:?}");
+        assert_matches!(refusal, Some(WriteError::ClockOff { ahead: true, .. }));
     });
     world.ahead.clear();
     world.run(Duration::from_secs(1));

@@ -1,5 +1,7 @@
 //! Membership: crashes, restarts, timeouts, partitions, packet loss and leaving.
 
+use std::assert_matches;
+
 use super::*;
 use crate::member::MemberEntry;
 
@@ -132,7 +134,7 @@ fn long_partition_is_detected_and_heals() {
     world.run(Duration::from_secs(8));
     let (down, reason) = world.member_event(3, 1, MemberState::Down, cut).expect("down");
     assert!(down < Duration::from_secs(7), "{down:?}");
-    assert!(matches!(reason, MemberReason::Silence | MemberReason::Gossip));
+    assert_matches!(reason, MemberReason::Silence | MemberReason::Gossip);
     world.put(1, "left", b"l");
     world.put(4, "right", b"r");
     world.run(Duration::from_secs(300));

@@ -1,5 +1,7 @@
 //! Writes: spreading, convergence, acknowledgements and refusals.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -91,10 +93,10 @@ fn write_is_refused_for_size_wrong_clock_or_failed_disk() {
         assert!(alloc::format!("{refusal}").contains("has 98305 bytes; the limit is 98304 bytes"), "{refusal}");
         gossip.membership.set_offset(node(2), 400_000);
         gossip.membership.set_offset(node(3), 400_000);
-        assert!(matches!(
+        assert_matches!(
             gossip.write(now, wall, &Requester::default(), write.clone(), out),
             Err(WriteError::ClockOff { ahead: false, .. })
-        ));
+        );
         gossip.handle(now, wall, GossipInput::PersistFailed(String::from("full")), out);
         assert_eq!(gossip.write(now, wall, &Requester::default(), write, out), Err(WriteError::DiskFailed));
     });

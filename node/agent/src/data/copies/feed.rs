@@ -1,6 +1,5 @@
 //! Feeds the standby of a group with cuts, on a thread of its own.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -251,7 +250,7 @@ impl Feed {
         requests: mpsc::Receiver<FeedRequest>,
         last_cut: LastCut,
         long_pauses: LongPauses,
-    ) -> Result<Infallible, FeedOutcome> {
+    ) -> Result<!, FeedOutcome> {
         let drivers = &self.copier.drivers;
         let mut offer = drivers.offer_data(transfer, self.standby.id, None).await.map_err(|error| match error {
             OfferError::Unfit(name, why) => FeedOutcome::Excluded(name, why),
@@ -356,7 +355,7 @@ impl Cutter {
     }
 
     /// Blocks until the stream fails.
-    fn run(mut self, wants_tail: impl Fn() -> bool) -> Result<Infallible, CopyError> {
+    fn run(mut self, wants_tail: impl Fn() -> bool) -> Result<!, CopyError> {
         let error = loop {
             self.sender.wants_tail = wants_tail();
             if let Err(error) = self.cut_and_wait() {

@@ -197,6 +197,8 @@ pub(super) fn find_obstacle(row: &AllocationRow, service: &ServiceRow, rows: &[A
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use dunlin_api::read_lenient;
     use serde_json::{Value, json};
 
@@ -214,8 +216,8 @@ mod tests {
 
     #[test]
     fn service_has_started_once_only_the_new_revision_runs() {
-        assert!(matches!(judge_web(json!([web("healthy", "old")])), Startup::Pending(_)));
-        assert!(matches!(judge_web(json!([web("stopping", "old"), web("running", "new")])), Startup::Pending(_)));
+        assert_matches!(judge_web(json!([web("healthy", "old")])), Startup::Pending(_));
+        assert_matches!(judge_web(json!([web("stopping", "old"), web("running", "new")])), Startup::Pending(_));
         assert_eq!(judge_web(json!([web("running", "new")])), Startup::Done);
     }
 
@@ -225,14 +227,14 @@ mod tests {
         let rollout = read_lenient(&json!({"state": "rolled-back", "asked": "new", "revision": "old"}));
         let rows = [read_lenient(&web("running", "old"))];
         assert_eq!(judge(&service, &rollout, &rows, false), Startup::Done);
-        assert!(matches!(judge(&service, &rollout, &rows, true), Startup::Blocked(_)));
+        assert_matches!(judge(&service, &rollout, &rows, true), Startup::Blocked(_));
     }
 
     #[test]
     fn dependent_is_blocked_only_by_a_dependency_that_fails() {
         let waiting = json!({"service": "s/web", "phase": "waiting", "reason": "dependency"});
         let with_db = |phase: &str| judge_web(json!([waiting, {"service": "s/db", "phase": phase}]));
-        assert!(matches!(with_db("running"), Startup::Pending(_)));
-        assert!(matches!(with_db("unhealthy"), Startup::Blocked(_)));
+        assert_matches!(with_db("running"), Startup::Pending(_));
+        assert_matches!(with_db("unhealthy"), Startup::Blocked(_));
     }
 }

@@ -90,7 +90,7 @@ impl Source {
         let StackSource { file, project, stack, profile, .. } = &self.0;
         let first_folder = file.first().and_then(|file| file.parent()).unwrap_or_else(|| Path::new(""));
         let folder = resolve(&project.project_directory.as_deref().unwrap_or(first_folder).join("."));
-        let show = |path: &Path| quoted(&path.strip_prefix(&folder).unwrap_or(path).to_string_lossy());
+        let show = |path: &Path| quoted(&path.trim_prefix(&folder).to_string_lossy());
         let files: Vec<PathBuf> = file.iter().map(|file| resolve(file)).collect();
         let mut env_files: Vec<PathBuf> = project.env_file.iter().map(|file| resolve(file)).collect();
         if env_files == [resolve(&folder.join(".env"))] {

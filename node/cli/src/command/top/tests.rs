@@ -1,5 +1,7 @@
 //! Drives the state with keys and messages, and reads the frames from ratatui's `TestBackend`.
 
+use std::assert_matches;
+
 use dunlin_api::{RolloutWord, Topic, read_lenient};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -154,7 +156,7 @@ fn enter_on_problem_opens_its_log_and_escape_closes_it() {
     assert_eq!(viewer.sources("\n"), ["id-db.1"]);
     viewer.log("db.1", "no such table");
     viewer.assert_shows(&["Logs of shop/db.1", "n1 │ no such table"]);
-    assert!(matches!(viewer.press("\x1b")[..], [Effect::CloseLogs]));
+    assert_matches!(viewer.press("\x1b")[..], [Effect::CloseLogs]);
 }
 
 #[test]
@@ -171,7 +173,7 @@ fn enter_leads_from_stack_to_replicas_in_numeric_order() {
     viewer.assert_shows(&["Replicas of shop/web", "shop/web.2 healthy n2 2h 0", "shop/web.10"]);
     viewer.assert_lacks("db.1");
     assert!(viewer.press("qq").is_empty());
-    assert!(matches!(viewer.press("q")[..], [Effect::Quit]));
+    assert_matches!(viewer.press("q")[..], [Effect::Quit]);
 }
 
 #[test]
@@ -208,7 +210,7 @@ fn selection_stays_on_its_replica_when_rows_arrive_above() {
     let mut viewer = Viewer::new(80, 24);
     viewer.press("4j");
     viewer.put(Topic::Allocations, "id", [replica("api.1", "n1", "healthy")]);
-    assert!(matches!(&viewer.press("s")[0], Effect::Shell { allocation, .. } if allocation == "id-web.2"));
+    assert_matches!(&viewer.press("s")[0], Effect::Shell { allocation, .. } if allocation == "id-web.2");
 }
 
 #[test]

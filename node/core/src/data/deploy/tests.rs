@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec;
+use core::assert_matches;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
@@ -455,10 +456,10 @@ fn new_home_is_checked_for_presence_and_writers() {
     };
     let quiet = finding(2, Kind::Folder, b"rows");
     assert_eq!(check(Some(quiet.clone())), None);
-    assert!(matches!(check(Some(finding(2, Kind::EmptyFolder, b""))), Some(Note::IsEmpty { .. })));
-    assert!(matches!(check(None), Some(Note::NotThere { .. })));
-    assert!(matches!(check(Some(Finding { is_changing: true, ..quiet })), Some(Note::BeingWritten { .. })));
-    assert!(matches!(check_home(&volume("v"), "n2".into(), true, None), Some(Note::NotChecked { .. })));
+    assert_matches!(check(Some(finding(2, Kind::EmptyFolder, b""))), Some(Note::IsEmpty { .. }));
+    assert_matches!(check(None), Some(Note::NotThere { .. }));
+    assert_matches!(check(Some(Finding { is_changing: true, ..quiet })), Some(Note::BeingWritten { .. }));
+    assert_matches!(check_home(&volume("v"), "n2".into(), true, None), Some(Note::NotChecked { .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Agents and nodes that crash, restart, fail or leave, and what happens to their replicas.
 
+use std::assert_matches;
+
 use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, Job, Prefer};
@@ -381,7 +383,7 @@ fn node_with_failed_disk_refuses_writes() {
     let (kind, text) = refused(&cluster.deploy(0, &[("web", service(1))]));
     assert_eq!(kind, RejectionKind::Unavailable);
     assert!(text.contains("disk failed"), "{text}");
-    assert!(matches!(cluster.deploy(1, &[("web", service(2))]), Reply::Written(_)));
+    assert_matches!(cluster.deploy(1, &[("web", service(2))]), Reply::Written(_));
     cluster.run(Duration::from_secs(3));
     assert!(cluster.hosts[0].starts.is_empty());
 }
@@ -465,5 +467,5 @@ fn renamed_node_frees_old_name_and_holds_new_one() {
         cluster.reply(id)
     };
     assert!(refused(&admit(5, "oslo")).1.contains("is named oslo already"));
-    assert!(matches!(admit(5, "n1"), Reply::Admitted(_)));
+    assert_matches!(admit(5, "n1"), Reply::Admitted(_));
 }

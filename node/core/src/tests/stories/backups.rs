@@ -1,5 +1,7 @@
 //! When backups are made and expire, what they have, and how a restore fits them to other nodes.
 
+use std::assert_matches;
+
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
     AccessSettings, BackupTarget, Dependency, DriverKind, Grant, GroupId, Job, Mode, Protection, ProtectionLevel,
@@ -236,7 +238,7 @@ fn restore_on_fewer_nodes_maps_the_data_and_its_constraints_and_replaces_nothing
     cluster.until("it runs beside its data", 20, |cluster| cluster.is_up("db", 1) && cluster.placed("db")[0].1 == 0);
     let second = plan(&cluster, &saved, &summary(1));
     assert!(second.stacks.is_empty() && second.data.is_empty(), "{second:?}");
-    assert!(matches!(carry_out(&mut cluster, &RestorePlan { data: Vec::new(), ..first }), Reply::Rejected(_)));
+    assert_matches!(carry_out(&mut cluster, &RestorePlan { data: Vec::new(), ..first }), Reply::Rejected(_));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Concurrent writes: which version wins, how conflicts are listed, and how they are resolved.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{
     ContainerFile, ContainerOption, FileContent, Image, Mode, NodeOrders, RolloutPolicy, Service, UpdatePolicy,
     Workload,
@@ -35,7 +37,7 @@ fn partition(mut cluster: Cluster) -> Cluster {
 
 fn write(cluster: &mut Cluster, n: usize, request: Request) {
     let id = cluster.request(n, request);
-    assert!(matches!(cluster.reply(id), Reply::Written(_)));
+    assert_matches!(cluster.reply(id), Reply::Written(_));
 }
 
 fn remove(cluster: &mut Cluster, n: usize) {
@@ -357,7 +359,7 @@ fn resolve_does_not_undo_pending_write() {
         let [write, choice] = [write, choice].map(|request| cluster.request(0, request));
         let text = refused(&cluster.reply(choice)).1;
         assert!(text.contains("dunlin conflicts"), "{text}");
-        assert!(matches!(cluster.reply(write), Reply::Written(_)));
+        assert_matches!(cluster.reply(write), Reply::Written(_));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Describes second copies of data for deploys, forecasts and the feed of changes.
 
+use std::assert_matches;
+
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Arming, Concern, ContainerOption, CopyState, DataGroup, DriverKind, Fate, GroupId, HostPath, Lineage, Mount,
@@ -177,7 +179,7 @@ fn application_with_a_cache_folder_does_not_survive_with_an_older_standby() {
     let (view, home) = with_films(&run_with_films("/films", false));
     assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
     let standby = find_standby(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
-    assert!(matches!(standby, Err(Unarmed::OlderNode(_))), "{standby:?}");
+    assert_matches!(standby, Err(Unarmed::OlderNode(_)));
 }
 
 #[test]
@@ -309,7 +311,7 @@ fn data_whose_homes_may_not_change_is_neither_armed_nor_safe() {
     view.set_home(&volume("data"), Some(vacant));
 
     let found = find_standby(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
-    assert!(matches!(found, Err(Unarmed::Immovable(_))), "{found:?}");
+    assert_matches!(found, Err(Unarmed::Immovable(_)));
     assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
 }
 

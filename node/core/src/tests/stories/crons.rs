@@ -1,5 +1,6 @@
 //! Cron jobs: each run happens once, without a leader, even if nodes fail.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -222,7 +223,7 @@ fn forbid_overlap_counts_run_of_previous_deploy() {
     cluster.run(Duration::from_secs(70));
     assert_eq!(starts(&cluster), [first], "{}", cluster.describe());
     let request = cluster.request(0, scale(1));
-    assert!(matches!(cluster.reply(request), Reply::Written(_)));
+    assert_matches!(cluster.reply(request), Reply::Written(_));
     cluster.run(Duration::from_secs(70));
     assert_eq!(starts(&cluster), [first], "{}", cluster.describe());
     exit_all(&mut cluster, Exit::Code(0));
@@ -259,11 +260,11 @@ fn schedule_can_be_changed_suspended_and_removed() {
     cluster.until("it is due", 61, |f| active_runs(f).len() == 1);
     exit_all(&mut cluster, Exit::Code(0));
     let request = cluster.request(1, scale(0));
-    assert!(matches!(cluster.reply(request), Reply::Written(_)));
+    assert_matches!(cluster.reply(request), Reply::Written(_));
     cluster.run(Duration::from_secs(150));
     assert_eq!((starts(&cluster).len(), row(&cluster, 0).state.as_str()), (1, "suspended"));
     let request = cluster.request(0, scale(1));
-    assert!(matches!(cluster.reply(request), Reply::Written(_)));
+    assert_matches!(cluster.reply(request), Reply::Written(_));
     cluster.run(Duration::from_secs(2));
     assert_eq!(starts(&cluster).len(), 1, "suspended runs are not caught up");
     cluster.until("the next one", 61, |f| active_runs(f).len() == 1);

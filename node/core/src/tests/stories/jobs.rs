@@ -1,5 +1,6 @@
 //! Jobs: each slot runs to completion once, even if nodes or agents fail.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -419,7 +420,7 @@ fn invalid_job_is_refused() {
     let request = cluster.request(0, request);
     let (_, text) = refused(&cluster.reply(request));
     assert!(text.contains("a job cannot run in a first wave"), "{text}");
-    assert!(matches!(cluster.deploy(0, &[("sum", service(1))]), Reply::Written(_)));
+    assert_matches!(cluster.deploy(0, &[("sum", service(1))]), Reply::Written(_));
     assert_eq!(row(&cluster, 0).service, key("sum").to_string());
 }
 

@@ -1,6 +1,8 @@
 //! Node removal: the node's replicas move, its agent stops its workloads and exits, and it cannot rejoin. Also changes
 //! of the voter list.
 
+use std::assert_matches;
+
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::Prefer;
@@ -100,8 +102,8 @@ fn removing_self_or_unknown_node_is_refused_and_repeat_is_accepted() {
     assert!(kind == RejectionKind::BadRequest && text.contains("ask another node"), "{text}");
     let (kind, text) = refused(&remove(&mut cluster, 0, 9));
     assert!(kind == RejectionKind::NotFound && text.contains("never admitted"), "{text}");
-    assert!(matches!(remove(&mut cluster, 0, 2), Reply::Written(_)));
-    assert!(matches!(remove(&mut cluster, 1, 2), Reply::Written(_)));
+    assert_matches!(remove(&mut cluster, 0, 2), Reply::Written(_));
+    assert_matches!(remove(&mut cluster, 1, 2), Reply::Written(_));
 }
 
 /// Returns a cluster in which all nodes are voters.

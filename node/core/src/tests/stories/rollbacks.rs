@@ -1,5 +1,7 @@
 //! Rollbacks of whole stacks. No shell carries out their restores.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{
     ContainerOption, CopyState, DataRollback, DriverKind, FormerService, GroupId, Mark, MoveState, Point, PointId,
     PointKind, PointState, Protection, ProtectionLevel, RollbackState, Service, StackName, StackUpdate, UpdateId,
@@ -100,7 +102,7 @@ fn deploy_ends_a_rollback_whose_replica_does_not_stop() {
     written(&cluster.deploy(0, &[("db", db(2))]));
     cluster.run(Duration::from_secs(5));
     let rollback = last_update(&cluster).1.rollback.as_ref().expect("a rollback");
-    assert!(matches!(rollback.state, RollbackState::Failed(_)));
+    assert_matches!(rollback.state, RollbackState::Failed(_));
 }
 
 #[test]
@@ -120,7 +122,7 @@ fn open_update_that_has_started_has_no_point() {
     let (id, update) = last_update(&cluster);
     let mut view = view_of(&cluster, 0).clone();
     view.copies.updates.insert((stack(), id), StackUpdate { points: None, ..update.clone() }.into());
-    assert!(matches!(choose_points(&view, &stack(), id, Vec::new()), Err(StackRejection::NoPoint { .. })));
+    assert_matches!(choose_points(&view, &stack(), id, Vec::new()), Err(StackRejection::NoPoint { .. }));
 }
 
 #[test]
@@ -139,7 +141,7 @@ fn undo_of_a_failed_rollback_needs_points_only_for_replaced_data() {
     update.points = Some([(GROUP, PointState::Kept), (GroupId(2), PointState::Kept)].into());
     view.copies.updates.insert((stack(), id), update.into());
 
-    assert!(matches!(choose_points(&view, &stack(), id, Vec::new()), Err(StackRejection::PointNotFound { .. })));
+    assert_matches!(choose_points(&view, &stack(), id, Vec::new()), Err(StackRejection::PointNotFound { .. }));
     let volumes = [volume("films")].into();
     let point = Point { volumes, precedes_update: Some(id), ..Point::new(cluster.wall(), PointKind::Last) };
     let chosen = choose_points(&view, &stack(), id, vec![(source(GroupId(2)), point)]).expect("a point");
@@ -305,7 +307,7 @@ fn undo_without_its_point_names_the_node_that_is_down() {
     cluster.kill(1);
     cluster.until("n1 is down", 120, |f| !view_of(f, 0).is_up(id(1)));
     let result = choose_points(view_of(&cluster, 0), &stack(), update, Vec::new());
-    assert!(matches!(result, Err(StackRejection::PointOutOfReach { down, .. }) if down == "n1"));
+    assert_matches!(result, Err(StackRejection::PointOutOfReach { down, .. }) if down == "n1");
 }
 
 /// Deploys a stack whose service mounts these folders, of which some may end in `:ro`.
@@ -364,7 +366,7 @@ fn rollback_of_a_shared_root_is_refused_while_another_writer_has_a_later_version
     assert!(choose_roots(&cluster, &["/photos"]).is_ok());
 
     deploy_with_folders(&mut cluster, "cloud", 2, &["/photos"]);
-    assert!(matches!(choose_roots(&cluster, &["/photos"]), Err(StackRejection::OtherWriterUpdated { .. })));
+    assert_matches!(choose_roots(&cluster, &["/photos"]), Err(StackRejection::OtherWriterUpdated { .. }));
 
     deploy_with_folders(&mut cluster, "cloud", 1, &["/photos"]);
     assert!(choose_roots(&cluster, &["/photos"]).is_ok());
@@ -374,7 +376,7 @@ fn rollback_of_a_shared_root_is_refused_while_another_writer_has_a_later_version
 fn rollback_is_refused_if_its_folder_is_nested_with_that_of_another_stack() {
     for (of_cloud, of_shop) in [("/srv", "/srv/shop"), ("/srv/cloud", "/srv")] {
         let cluster = update_beside_cloud(&[of_cloud], &[of_shop]);
-        assert!(matches!(choose_roots(&cluster, &["/srv"]), Err(StackRejection::TakesOtherData { .. })));
+        assert_matches!(choose_roots(&cluster, &["/srv"]), Err(StackRejection::TakesOtherData { .. }));
     }
 }
 

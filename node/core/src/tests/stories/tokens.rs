@@ -1,5 +1,7 @@
 //! Join tokens. Every node counts the uses of a token from the admissions in its roster.
 
+use std::assert_matches;
+
 use dunlin_gossip::model::{RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Wall};
 
@@ -66,8 +68,8 @@ fn assert_used_up(reply: &Reply) {
 fn use_limit_counts_admissions_on_all_nodes() {
     let mut cluster = Cluster::new(2);
     create_token(&mut cluster, Some(2));
-    assert!(matches!(admit(&mut cluster, 0, 5), Reply::Admitted(_)));
-    assert!(matches!(admit(&mut cluster, 1, 6), Reply::Admitted(_)));
+    assert_matches!(admit(&mut cluster, 0, 5), Reply::Admitted(_));
+    assert_matches!(admit(&mut cluster, 1, 6), Reply::Admitted(_));
     cluster.until("both know of both", 5, |f| used(f, 0) == 2 && used(f, 1) == 2);
     assert_used_up(&check(&mut cluster, 0, 7));
     assert_used_up(&admit(&mut cluster, 1, 7));
@@ -81,7 +83,7 @@ fn simultaneous_admissions_respect_use_limit() {
     // The second request arrives before the first is on disk.
     let first = cluster.request(0, Request::Admit(newcomer(5)));
     let second = cluster.request(0, Request::Admit(newcomer(6)));
-    assert!(matches!(cluster.reply(first), Reply::Admitted(_)));
+    assert_matches!(cluster.reply(first), Reply::Admitted(_));
     assert_used_up(&cluster.reply(second));
 }
 
@@ -89,7 +91,7 @@ fn simultaneous_admissions_respect_use_limit() {
 fn node_removal_does_not_restore_a_use() {
     let mut cluster = Cluster::new(2);
     create_token(&mut cluster, Some(1));
-    assert!(matches!(admit(&mut cluster, 0, 5), Reply::Admitted(_)));
+    assert_matches!(admit(&mut cluster, 0, 5), Reply::Admitted(_));
     cluster.until("the other knows", 5, |f| used(f, 1) == 1);
     for _again in 0..2 {
         let timeout = Duration::from_secs(5);
@@ -105,7 +107,7 @@ fn node_removal_does_not_restore_a_use() {
 fn own_removal_record_does_not_restore_a_use() {
     let mut cluster = Cluster::new(3);
     create_token(&mut cluster, Some(1));
-    assert!(matches!(admit(&mut cluster, 0, 2), Reply::Admitted(_)));
+    assert_matches!(admit(&mut cluster, 0, 2), Reply::Admitted(_));
     cluster.until("all know", 5, |f| (0..3).all(|n| used(f, n) == 1));
     cluster.cut.insert((0, 1));
     let node = cluster::id(2);
@@ -126,7 +128,7 @@ fn unlimited_token_counts_removed_nodes() {
     let mut cluster = Cluster::new(2);
     create_token(&mut cluster, None);
     for who in [5, 6] {
-        assert!(matches!(admit(&mut cluster, 0, who), Reply::Admitted(_)));
+        assert_matches!(admit(&mut cluster, 0, who), Reply::Admitted(_));
     }
     cluster.until("the other knows", 5, |f| used(f, 1) == 2);
     let timeout = Duration::from_secs(5);
@@ -143,8 +145,8 @@ fn partitioned_sides_each_admit_up_to_limit_and_counts_merge() {
     create_token(&mut cluster, Some(1));
     cluster.cut.insert((0, 1));
     cluster.cut.insert((1, 0));
-    assert!(matches!(admit(&mut cluster, 0, 5), Reply::Admitted(_)));
-    assert!(matches!(admit(&mut cluster, 1, 6), Reply::Admitted(_)));
+    assert_matches!(admit(&mut cluster, 0, 5), Reply::Admitted(_));
+    assert_matches!(admit(&mut cluster, 1, 6), Reply::Admitted(_));
     cluster.cut.clear();
     cluster.until("both know of both", 60, |f| used(f, 0) == 2 && used(f, 1) == 2);
     assert_used_up(&check(&mut cluster, 0, 7));

@@ -1,5 +1,7 @@
 //! Volumes: data stays on its home node, replicas that mount it run there, and waiting replicas report why.
 
+use std::assert_matches;
+
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Job, RolloutPolicy, Service, UpdateOrder, UpdatePolicy, VolumeName};
 use dunlin_gossip::wire::RecordId;
@@ -107,7 +109,7 @@ fn scale_warns_when_data_gets_its_second_writer() {
 /// Scales `db` to one replica through node `n`, which may be partitioned.
 fn scale_to_one(cluster: &mut Cluster, n: usize) {
     let scale = Request::Scale { service: key("db"), replicas: 1, ack: Ack::Nodes(1), timeout: TIMEOUT };
-    assert!(matches!(call(cluster, n, scale), Reply::Written(_)));
+    assert_matches!(call(cluster, n, scale), Reply::Written(_));
 }
 
 /// Partitions host 1, starts `db` with separate data on hosts 0 and 1, and heals. Returns the host that keeps `db`.
@@ -137,7 +139,7 @@ fn concurrent_homes_conflict_and_resolve_moves_replica() {
 
     let keep = u64::from_str_radix(&row.versions[1].version, 16).expect("a version");
     let resolve = Request::Resolve { register: RecordId::volume(&data()), keep, ack: Ack::Default, timeout: TIMEOUT };
-    assert!(matches!(call(&mut cluster, 0, resolve), Reply::Written(_)));
+    assert_matches!(call(&mut cluster, 0, resolve), Reply::Written(_));
     cluster.until("it is with the other's data", 60, |f| f.is_up("db", 1) && f.placed("db")[0].1 == 1 - on);
 }
 
@@ -156,7 +158,7 @@ fn losing_copy_of_data_is_used_only_after_home_is_set() {
     cluster.run(Duration::from_secs(60));
     assert_eq!(home(&cluster, 2), Some(id(on)));
     assert!(cluster.placed("db").is_empty(), "{}", cluster.describe());
-    assert!(matches!(set_home(&mut cluster, 2, Some(id(other))), Reply::Written(_)));
+    assert_matches!(set_home(&mut cluster, 2, Some(id(other))), Reply::Written(_));
     cluster.until("it goes on with that", 60, |f| f.is_up("db", 1));
     assert_eq!(db_host(&cluster), other);
 }
@@ -182,10 +184,10 @@ fn home_is_released_after_failed_start_and_cannot_be_forgotten_in_use() {
     let (kind, text) = refused(&forget(&mut cluster, 0));
     assert!(kind == RejectionKind::BadRequest && text.contains("in use by service shop/db"), "{text}");
     let removal = Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT };
-    assert!(matches!(call(&mut cluster, 0, removal), Reply::Written(_)));
+    assert_matches!(call(&mut cluster, 0, removal), Reply::Written(_));
     cluster.until("it has ended", 10, |f| f.placed("db").is_empty());
     assert_eq!(home(&cluster, 0), Some(id(on)), "its data is still there");
-    assert!(matches!(forget(&mut cluster, 0), Reply::Written(_)));
+    assert_matches!(forget(&mut cluster, 0), Reply::Written(_));
     assert_eq!(refused(&forget(&mut cluster, 0)).0, RejectionKind::NotFound);
 
     cluster.hosts[on].fails_starts = true;
@@ -357,7 +359,7 @@ fn stack_exists_until_its_volumes_are_removed() {
     cluster.deploy(0, &[("db", with_data(1))]);
     cluster.until("it is up", 10, |f| f.is_up("db", 1));
     let service = Request::Drop { service: key("db"), ack: Ack::All, timeout: TIMEOUT };
-    assert!(matches!(call(&mut cluster, 0, service), Reply::Written(_)));
+    assert_matches!(call(&mut cluster, 0, service), Reply::Written(_));
     cluster.until("it has ended", 10, |f| f.placed("db").is_empty());
     for host in &cluster.hosts {
         let rows = query::volumes(host.node.as_ref().expect("it runs"));
@@ -365,8 +367,8 @@ fn stack_exists_until_its_volumes_are_removed() {
         assert_eq!(rows, [("shop_data", Some("shop"))]);
     }
     let removal = || Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT };
-    assert!(matches!(call(&mut cluster, 0, removal()), Reply::Written(_)), "the stack still has a volume");
-    assert!(matches!(forget(&mut cluster, 0), Reply::Written(_)));
+    assert_matches!(call(&mut cluster, 0, removal()), Reply::Written(_), "the stack still has a volume");
+    assert_matches!(forget(&mut cluster, 0), Reply::Written(_));
     assert_eq!(refused(&call(&mut cluster, 0, removal())).0, RejectionKind::NotFound);
 }
 
@@ -393,7 +395,7 @@ fn replica_waits_for_removed_home_until_new_home_is_set() {
     assert!(cluster.placed("db").is_empty(), "{}", cluster.describe());
 
     assert_eq!(refused(&set_home(&mut cluster, others[0], Some(id(on)))).0, RejectionKind::NotFound);
-    assert!(matches!(set_home(&mut cluster, others[0], Some(id(others[1]))), Reply::Written(_)));
+    assert_matches!(set_home(&mut cluster, others[0], Some(id(others[1]))), Reply::Written(_));
     cluster.until("it runs on the new home", 60, |f| f.is_up("db", 1));
     assert_eq!(db_host(&cluster), others[1]);
     let started = cluster.hosts[others[1]].starts.last().expect("it was started");
@@ -429,7 +431,7 @@ fn replica_does_not_start_on_lost_volume_until_home_is_forgotten() {
     cluster.kill(on);
     cluster.boot(on);
     cluster.until("it waits again", 60, |f| (0..3).all(|n| waits(f, n)));
-    assert!(matches!(forget(&mut cluster, other), Reply::Written(_)), "it mounts the volume, and does not run");
+    assert_matches!(forget(&mut cluster, other), Reply::Written(_), "it mounts the volume, and does not run");
     cluster.until("it starts with an empty volume", 120, |f| f.is_up("db", 1));
 }
 
@@ -464,7 +466,7 @@ fn setting_or_forgetting_home_retries_waiting_replica_at_once() {
         cluster.until("it was tried three times", 120, |f| f.hosts[0].starts.len() == tries);
         cluster.run(Duration::from_secs(1));
         cluster.hosts[0].lost_volumes = emptied;
-        assert!(matches!(set_home(&mut cluster, 0, node), Reply::Written(_)));
+        assert_matches!(set_home(&mut cluster, 0, node), Reply::Written(_));
         cluster.until("it does not wait for its next try", 10, |f| f.is_up("db", 1));
         cluster.run(Duration::from_secs(1));
     }
@@ -476,11 +478,11 @@ fn other_workloads_on_home_do_not_mark_volume_as_used() {
     cluster.deploy(0, &[("web", service(1)), ("backup", backup())]);
     cluster.until("both run", 10, |f| f.is_up("web", 1) && f.placed("backup").len() == 1);
     end_backup(&mut cluster);
-    assert!(matches!(forget(&mut cluster, 0), Reply::Written(_)));
+    assert_matches!(forget(&mut cluster, 0), Reply::Written(_));
     cluster.hosts[0].ignores_stops = true;
     cluster.hosts[0].pulling = true;
     let web = Request::Drop { service: key("web"), ack: Ack::Default, timeout: TIMEOUT };
-    assert!(matches!(call(&mut cluster, 0, web), Reply::Written(_)));
+    assert_matches!(call(&mut cluster, 0, web), Reply::Written(_));
     cluster.deploy(0, &[("db", with_data(1)), ("backup", backup())]);
     cluster.until("its image is being pulled", 10, |f| f.hosts[0].starts.len() == 3 && home(f, 0).is_some());
     cluster.run(Duration::from_secs(1));

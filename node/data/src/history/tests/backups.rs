@@ -1,5 +1,6 @@
 //! Tests of a backup's target, on a folder that can fail.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -203,13 +204,13 @@ fn damaged_pack_fails_a_restore_and_the_backup_after_a_check_mends_it() {
 #[test]
 fn key_is_replaced_only_while_nothing_is_saved_with_it() {
     let mut fixture = Fixture::new();
-    assert!(matches!(fixture.open(KEY), Err(CopyError::History(HistoryError::NoBackups))));
+    assert_matches!(fixture.open(KEY), Err(CopyError::History(HistoryError::NoBackups)));
     Target::create(fixture.storage(), "target", "never shown").unwrap();
     Target::create(fixture.storage(), "target", KEY).unwrap();
     fixture.back_up(&fixture.open(KEY).unwrap());
     let created = Target::create(fixture.storage(), "target", "other");
-    assert!(matches!(created, Err(CopyError::History(HistoryError::HasBackups))));
-    assert!(matches!(fixture.open("never shown"), Err(CopyError::History(HistoryError::WrongKey))));
+    assert_matches!(created, Err(CopyError::History(HistoryError::HasBackups)));
+    assert_matches!(fixture.open("never shown"), Err(CopyError::History(HistoryError::WrongKey)));
     flip_byte(&fixture.find_largest("cluster/keys"), 50);
     assert!(fixture.open(KEY).is_ok(), "the group has a copy of the key");
 }
@@ -220,10 +221,10 @@ fn lock_keeps_other_nodes_out_until_it_is_released_or_stale() {
     let lock_for_bergen = || fixture.open(KEY).unwrap().lock(NodeId([2; 16]), "bergen", Duration::ZERO);
     fixture.storage().write("locks/stale", br#"{"node":"03","host":"molde","at":1}"#).unwrap();
     let lock = target.lock(NodeId([1; 16]), "oslo", Duration::ZERO).unwrap();
-    assert!(matches!(lock_for_bergen(), Err(CopyError::History(HistoryError::Locked(host))) if host == "oslo"));
+    assert_matches!(lock_for_bergen(), Err(CopyError::History(HistoryError::Locked(host))) if host == "oslo");
     assert!(Target::create(fixture.storage(), "target", "other").is_err(), "the key is about to be used");
     lock.release();
-    assert!(matches!(target.list_groups(), Err(CopyError::Target(_))), "its former holder sends no more requests");
+    assert_matches!(target.list_groups(), Err(CopyError::Target(_)), "its former holder sends no more requests");
     lock_for_bergen().unwrap().release();
     assert_eq!(fixture.storage().list("locks").unwrap(), []);
 }
@@ -234,7 +235,7 @@ fn blob_of_an_image_with_another_hash_is_not_saved() {
     fs::write(fixture.path("blob"), "rotten").unwrap();
     let blobs = [(Id::of(b"layer").to_string(), fixture.path("blob"))].into();
     let saved = target.save_backup(Wall(START), json!(1), b"{}", &blobs);
-    assert!(matches!(saved, Err(CopyError::History(HistoryError::Damaged(_)))));
+    assert_matches!(saved, Err(CopyError::History(HistoryError::Damaged(_))));
 }
 
 #[test]

@@ -67,6 +67,7 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::future::pending;
     use std::pin::pin;
     use std::sync::Arc;
@@ -96,6 +97,6 @@ mod tests {
             "the call outlasts the normal timeout"
         );
         engine.last_ping.lock().client = None;
-        assert!(matches!(copying.await, Err(Error::RequestTimeoutError)));
+        assert_matches!(copying.await, Err(Error::RequestTimeoutError));
     }
 }

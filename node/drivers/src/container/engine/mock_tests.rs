@@ -1,5 +1,6 @@
 //! Tests of lookups and of the first contact, against a mock of each kind of engine and a mock registry.
 
+use std::assert_matches;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
@@ -165,13 +166,10 @@ async fn lookup_sends_no_get_of_a_manifest_with_either_engine() {
 async fn login_goes_to_its_registry_and_not_to_a_mirror() {
     let fixture = Fixture::new(Product::Podman, Value::Null).await;
     let refused = fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await;
-    assert!(
-        matches!(&refused, Resolved::Failed { reason, is_absent: true, .. } if reason.contains("401")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Resolved::Failed { reason, is_absent: true, .. } if reason.contains("401"));
     fixture.drivers.set_logins(vec![login(&fixture.registry), login("docker.io")]);
     assert_eq!(fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await, Resolved::Digest(digest('a')));
-    assert!(matches!(fixture.resolve("private:1", LocalImage::Ignored).await, Resolved::Failed { .. }));
+    assert_matches!(fixture.resolve("private:1", LocalImage::Ignored).await, Resolved::Failed { .. });
 }
 
 #[tokio::test]
@@ -180,7 +178,7 @@ async fn rejected_login_is_a_fault_and_is_withheld_until_it_is_replaced() {
     let wrong = Login { password: "expired".to_owned(), ..login(&fixture.registry) };
     fixture.drivers.set_logins(vec![wrong.clone()]);
     let answer = fixture.resolve("REGISTRY/private:1", LocalImage::Ignored).await;
-    assert!(matches!(answer, Resolved::Failed { is_login_rejected: true, .. }), "{answer:?}");
+    assert_matches!(answer, Resolved::Failed { is_login_rejected: true, .. });
     assert_eq!(fixture.drivers.faults().list_lasting()[0].detail, "wrong password");
 
     // A failed pull does not try the password again.
@@ -299,7 +297,7 @@ async fn image_that_podman_pulled_resolves_to_its_index() {
 #[tokio::test]
 async fn podman_is_recognised_without_its_slow_version_call() {
     let fixture = Fixture::new(Product::Podman, Value::Null).await;
-    assert!(matches!(fixture.drivers.check_engine_for_network().await, Err(EngineObstacle::Podman)));
+    assert_matches!(fixture.drivers.check_engine_for_network().await, Err(EngineObstacle::Podman));
     assert_eq!(count(&fixture.engine_log, "GET", "/version"), 0);
 }
 

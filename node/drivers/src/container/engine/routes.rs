@@ -133,7 +133,7 @@ fn is_exempt(url: &Uri, entry: &str) -> bool {
     }
     let default_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
     let port = url.port_u16().unwrap_or(default_port);
-    let name = entry.strip_suffix(&format!(":{port}")).unwrap_or(entry).trim_matches(['[', ']']).to_ascii_lowercase();
+    let name = entry.trim_suffix(&format!(":{port}")).trim_matches(['[', ']']).to_ascii_lowercase();
     let domain = name.trim_start_matches(['*', '.']);
     name == "*" || name == host || (!domain.is_empty() && host.ends_with(&format!(".{domain}")))
 }

@@ -1,5 +1,6 @@
 //! Tests the digests of tags, and retention tags.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use dunlin_core::contract::{Exit, StartFailure};
@@ -27,10 +28,7 @@ async fn imported_image_and_closed_registry_have_no_digest() {
     let host = Host::new().await;
     assert_eq!(resolve(&host, &image.name, LocalImage::IfBuilt).await, Resolved::Built);
     let closed = resolve(&host, "127.0.0.1:9/dunlin-test/none:1", LocalImage::Ignored).await;
-    assert!(
-        matches!(&closed, Resolved::Failed { reason, is_absent: false, .. } if reason.contains("refused")),
-        "{closed:?}"
-    );
+    assert_matches!(&closed, Resolved::Failed { reason, is_absent: false, .. } if reason.contains("refused"));
 }
 
 #[tokio::test]
@@ -74,5 +72,5 @@ async fn policy_never_refuses_an_image_that_the_registry_has() {
     }
     host.start(spec);
     let failure = host.failure().await;
-    assert!(matches!(&failure, StartFailure::Other(output) if output.contains("pull_policy forbids")), "{failure:?}");
+    assert_matches!(&failure, StartFailure::Other(output) if output.contains("pull_policy forbids"));
 }

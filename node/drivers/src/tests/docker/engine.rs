@@ -1,5 +1,6 @@
 //! Tests an engine that starts, hangs and returns, simulated by a proxy.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use dunlin_core::contract::{Adopted, DriverEvent, Exit, ProbeOutcome, StartFailure};
@@ -131,7 +132,7 @@ async fn unclaimed_container_gets_its_stop_signal_and_is_removed_with_its_files(
     assert_eq!(host.adopted().await, []);
     assert_eq!(host.containers().len(), 1);
     proxy.open();
-    assert!(matches!(host.event().await, DriverEvent::Drivers(_)));
+    assert_matches!(host.event().await, DriverEvent::Drivers(_));
     host.no_containers().await;
     assert!(data.path().join("saved").exists());
     let work = host.dir.path().join(format!("allocs/{}/work", host.alloc()));
@@ -183,7 +184,7 @@ async fn container_is_adopted_and_stopped_with_its_own_signal_without_the_engine
     wait_for_process_record(&host).await;
 
     host = host.restart(async || proxy.close()).await;
-    assert!(matches!(host.adopted().await.as_slice(), [Adopted { attempt: 1, exit: None, .. }]));
+    assert_matches!(host.adopted().await.as_slice(), [Adopted { attempt: 1, exit: None, .. }]);
     assert_eq!(host.probe("true", TIMEOUT).await, ProbeOutcome::Unknown);
     host.stop("SIGTERM", 10 * TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Lost);

@@ -1,5 +1,6 @@
 //! Tests that a spec's container options take effect inside the container.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use dunlin_core::contract::{Exit, StartFailure};
@@ -97,7 +98,7 @@ async fn container_can_use_host_network() {
 
     web.alloc = AllocId(host.alloc().0 ^ 1);
     host.start(web);
-    assert!(matches!(host.failure().await, StartFailure::PortTaken(taken, _) if taken == port));
+    assert_matches!(host.failure().await, StartFailure::PortTaken(taken, _) if taken == port);
     host.forget();
     assert_eq!(host.exit(1).await, Exit::Code(137));
     host.no_containers().await;

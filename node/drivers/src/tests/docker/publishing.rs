@@ -1,5 +1,6 @@
 //! Tests the addresses of published ports, the reported holder of a taken port, and manual restarts.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
@@ -55,7 +56,7 @@ async fn routed_port_gets_no_binding_and_must_be_free_only_if_the_core_says_so()
     let web = StartSpec { ports: vec![port.clone()], ..host.spec(1, &image.name, SERVE) };
     let routed = |must_be_free| vec![RoutedPort { port: port.port(), must_be_free }];
     host.start(StartSpec { alloc: AllocId(host.alloc().0 ^ 1), routed: routed(true), ..web.clone() });
-    assert!(matches!(host.failure().await, StartFailure::PortTaken(_, Some(PortHolder::Process { .. }))));
+    assert_matches!(host.failure().await, StartFailure::PortTaken(_, Some(PortHolder::Process { .. })));
     host.run(StartSpec { routed: routed(false), ..web }).await;
     assert_eq!(published(&mut host).await, BTreeSet::new());
 }
@@ -112,7 +113,7 @@ async fn taken_port_names_the_process_container_or_replica_that_holds_it() {
 
     let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
     let holder = holder_of(&mut host, stranger.local_addr().unwrap().port()).await;
-    assert!(matches!(holder, Some(PortHolder::Process { pid, .. }) if pid == std::process::id()), "{holder:?}");
+    assert_matches!(holder, Some(PortHolder::Process { pid, .. }) if pid == std::process::id());
 
     let port = free_port();
     let name = format!("stranger-{}", host.node());

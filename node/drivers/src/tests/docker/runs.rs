@@ -1,5 +1,6 @@
 //! Tests a container's lifecycle: start, output, stop, adoption and exit.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure};
@@ -127,7 +128,7 @@ async fn exit_without_agent_is_reported_at_adoption() {
     // A user removes a running container.
     host.run(host.spec(3, &image.name, "while :; do sleep 0.05; done")).await;
     docker(&["rm", "--force", &host.containers()[0]]).unwrap();
-    assert!(matches!(host.exit(3).await, Exit::Lost | Exit::Code(137)));
+    assert_matches!(host.exit(3).await, Exit::Lost | Exit::Code(137));
 }
 
 #[tokio::test]
@@ -151,7 +152,7 @@ async fn ports_are_published_at_the_service_address() {
     let alloc = web.alloc;
     host.run(web).await;
     host.drivers.command(DriverCommand::Forget { alloc });
-    assert!(matches!(host.event().await, DriverEvent::Exited { .. }));
+    assert_matches!(host.event().await, DriverEvent::Exited { .. });
     host.forget();
     assert_eq!(host.exit(1).await, Exit::Code(137));
     host.no_containers().await;
@@ -231,7 +232,7 @@ async fn command_probe_passes_fails_or_times_out() {
     let failed = host.probe("echo no such luck; exit 3", TIMEOUT).await;
     assert_eq!(failed, ProbeOutcome::Failed("the command exited with code 3: no such luck".into()));
     let late = host.probe("sleep 1000 || exit 1", Duration::from_millis(800)).await;
-    assert!(matches!(&late, ProbeOutcome::Failed(why) if why == "no answer within 800ms"), "{late:?}");
+    assert_matches!(&late, ProbeOutcome::Failed(why) if why == "no answer within 800ms");
     // The next probe checks that the timed-out command was killed.
     assert_eq!(host.probe("! ps | grep -q '[s]leep 1000'", TIMEOUT).await, ProbeOutcome::Passed);
     host.stop("SIGKILL", Duration::ZERO);

@@ -10,7 +10,7 @@ const POST: &str = "POST / HTTP/1.1\nHost: a.io\nContent-Length: 5\n\nmoney";
 const EMPTY: &str = "HTTP/1.1 204 No Content\n\n";
 
 fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    wait::until(what, PATIENCE, || is_so().then_some(()).ok_or_else(String::new));
+    wait::until(what, PATIENCE, || is_so().ok_or_else(String::new));
 }
 
 #[test]

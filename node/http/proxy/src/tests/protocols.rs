@@ -1,7 +1,5 @@
 //! Framing, streams, WebSocket, HTTP/2 and gRPC, and the limits on them.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use dunlin_test_host::wait;
 use http_body_util::{BodyExt as _, Full};
@@ -75,7 +73,7 @@ fn websocket_carries_bytes_both_ways_as_an_open_request_and_h2c_is_not_offered()
     let count_open = || crate::read_statistics(proxy.folder.path()).unwrap().routes[0].2.open;
     assert_eq!(count_open(), 1);
     drop((client, replica));
-    wait::until("its end to be counted", PATIENCE, || (count_open() == 0).then_some(()).ok_or_else(String::new));
+    wait::until("its end to be counted", PATIENCE, || (count_open() == 0).ok_or_else(String::new));
     assert!(!Fixture::with_options(json!({})).get("/", "Connection: Upgrade\nUpgrade: h2c\n").contains("upgrade"));
 }
 
@@ -114,7 +112,7 @@ async fn grpc_reaches_the_replica_by_http2_and_keeps_its_trailers() {
         let service = hyper::service::service_fn(async |request: Request<Incoming>| {
             assert_eq!(request.headers()["te"], "trailers");
             let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
-            Ok::<_, Infallible>(Response::new(request.into_body().with_trailers(async { Some(Ok(trailers)) })))
+            Ok::<_, !>(Response::new(request.into_body().with_trailers(async { Some(Ok(trailers)) })))
         });
         let stream = TokioIo::new(listener.accept().await.unwrap().0);
         hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
@@ -181,7 +179,7 @@ async fn https_replica_gets_each_host_as_the_server_name_of_its_connection() {
             let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
             let name = Bytes::from(stream.get_ref().1.server_name().unwrap().to_owned());
             let service = hyper::service::service_fn(move |_: Request<Incoming>| {
-                std::future::ready(Ok::<_, Infallible>(Response::new(Full::new(name.clone()))))
+                std::future::ready(Ok::<_, !>(Response::new(Full::new(name.clone()))))
             });
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }

@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
     fn is_at_counts(&self) -> bool {
         let is_digit = |it: char| it.is_ascii_digit();
         let after_first = self.rest.trim_start_matches(is_digit);
-        let after_both = after_first.strip_prefix(',').unwrap_or(after_first).trim_start_matches(is_digit);
+        let after_both = after_first.trim_prefix(',').trim_start_matches(is_digit);
         self.rest.starts_with(is_digit) && after_both.starts_with('}')
     }
 

@@ -49,7 +49,7 @@ fn dead_or_hung_process_is_replaced() {
         set_route(&mut proxy, Protocol::Tcp, &backends);
         for signal in [Signal::SIGKILL, Signal::SIGSTOP] {
             fixture.signal(signal);
-            wait::until("the repair", PATIENCE, || proxy.repair().unwrap().then_some(()).ok_or_else(String::new));
+            wait::until("the repair", PATIENCE, || proxy.repair().unwrap().ok_or_else(String::new));
             let port = set_route(&mut proxy, Protocol::Tcp, &backends);
             assert_eq!(ask(&mut connect(port)).unwrap(), 1);
             assert!(!proxy.repair().unwrap());

@@ -1,5 +1,6 @@
 //! TCP and UDP traffic through routes.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::net::{Shutdown, SocketAddr, UdpSocket};
 
@@ -209,7 +210,7 @@ fn route_that_finds_only_avoided_ports_fails_and_leaves_the_others_in_force() {
         let port = set_route(proxy, Protocol::Tcp, &[tcp_backend(1)]);
         proxy.avoid_ports((40_000..40_100).filter(|other| *other != port).collect());
         let routes = [route("new", Protocol::Tcp, &[]), route("only", Protocol::Tcp, &[tcp_backend(2)])];
-        assert!(matches!(proxy.set_routes(&routes), Err(Error::Listen { name, .. }) if name == "new"));
+        assert_matches!(proxy.set_routes(&routes), Err(Error::Listen { name, .. }) if name == "new");
         assert_eq!(ask(&mut connect(port)).unwrap(), 2);
 
         proxy.avoid_ports([].into());
@@ -245,7 +246,7 @@ fn clients_that_use_up_the_open_files_do_not_lock_out_the_agent() {
         let mut proxy = fixture.client(MARK);
         assert_eq!(proxy.set_routes(&routes).unwrap()["only"], port);
         routes.extend((0..64).map(|name| route(&name.to_string(), Protocol::Tcp, &[])));
-        assert!(matches!(proxy.set_routes(&routes), Err(Error::Listen { .. })));
+        assert_matches!(proxy.set_routes(&routes), Err(Error::Listen { .. }));
         assert_eq!(ask(&mut clients[0]).unwrap(), 1);
         clients.clear();
         wait::until("a new connection", PATIENCE, || open().map_err(|error| error.to_string()));

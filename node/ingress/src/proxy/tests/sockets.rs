@@ -1,5 +1,6 @@
 //! Unix sockets that outlive their server. These tests need no rights.
 
+use std::assert_matches;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -66,7 +67,7 @@ fn socket_that_cannot_listen_leaves_the_others_open() {
     let fixture = Fixture::new();
     let sockets = [socket_in(&fixture.root.path().join("missing")), socket_in(fixture.root.path())];
     let mut proxy = fixture.client(0);
-    assert!(matches!(proxy.set_sockets(&sockets), Err(Error::Listen { name, .. }) if name.contains("missing")));
+    assert_matches!(proxy.set_sockets(&sockets), Err(Error::Listen { name, .. }) if name.contains("missing"));
     serve_once(&sockets[1].target, 1);
     assert_eq!(ask(&mut dial_socket(&sockets[1].listen)).unwrap(), 1);
 }

@@ -1,5 +1,6 @@
 //! The host's bans hold at routes and published ports, and its default policies close none of them.
 
+use std::assert_matches;
 use std::net::{IpAddr, TcpListener};
 
 use dunlin_gossip::model::{Port, Protocol};
@@ -235,7 +236,7 @@ fn ipset_is_followed_and_its_owner_can_destroy_it() {
 
     host.change("ipset add nets 192.0.2.8/30; ipset add nets 192.0.2.9 nomatch");
     host.expect_closed(&[]);
-    assert!(matches!(host.lab.one.diagnose()[..], [Finding::BanSkipped(_)]));
+    assert_matches!(host.lab.one.diagnose()[..], [Finding::BanSkipped(_)]);
     host.change("ipset del nets 192.0.2.9");
     host.expect_closed(&IPV4);
     host.change(&format!("iptables -D {rule}; ipset destroy all; ipset destroy nets"));
@@ -247,7 +248,7 @@ fn ban_with_an_unknown_condition_is_reported_and_closes_nothing() {
     let mut host = lab!(Entrances::new());
     host.change("iptables -A INPUT -s 192.0.2.9 -m ttl --ttl-eq 3 -j DROP");
     host.expect_closed(&[]);
-    assert!(matches!(host.lab.one.diagnose()[..], [Finding::BanSkipped(_)]));
+    assert_matches!(host.lab.one.diagnose()[..], [Finding::BanSkipped(_)]);
 }
 
 #[test]

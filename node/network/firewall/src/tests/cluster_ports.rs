@@ -1,5 +1,6 @@
 //! Cluster ports: clients on the LAN of host 1, and replicas on both hosts.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream};
@@ -86,7 +87,7 @@ fn forward_chain_that_drops_clients_is_reported_until_it_accepts_their_mark() {
     );
     assert!(lab.lan.is_dropped("192.0.2.1:80"));
     let findings = lab.one.diagnose();
-    assert!(matches!(findings[..], [Finding::Blocked { traffic: Traffic::ToClusterPorts, .. }]), "{findings:?}");
+    assert_matches!(findings[..], [Finding::Blocked { traffic: Traffic::ToClusterPorts, .. }], "{findings:?}");
     lab.one.net.run("nft add rule inet my f 'meta mark & 0xfe000000 == 0xd0000000 accept'");
     lab.lan.open("192.0.2.1:80", &server);
     assert_eq!(lab.one.diagnose(), []);

@@ -48,7 +48,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
     dunlin_daemon::detach(directory, serve)
 }
 
-fn serve(listener: UnixListener) -> io::Result<std::convert::Infallible> {
+fn serve(listener: UnixListener) -> io::Result<!> {
     let (jobs, queue) = mpsc::channel();
     let (wakeups, waker) = io::pipe()?;
     std::thread::Builder::new().spawn(move || {

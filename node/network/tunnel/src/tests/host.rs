@@ -188,7 +188,7 @@ pub(crate) fn wait_for_exit(pid: Pid) {
     // A zombie has no descriptors. Whether init reaps it is not the test's concern.
     let descriptors = || fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
     wait::until("the process exits", PATIENCE, || {
-        (descriptors() == 0).then_some(()).ok_or_else(|| "the process is still running".to_owned())
+        (descriptors() == 0).ok_or_else(|| "the process is still running".to_owned())
     });
 }
 
@@ -197,7 +197,7 @@ pub(crate) fn tick_until(what: &str, hosts: &[&Host], mut is_done: impl FnMut() 
     wait::until(what, PATIENCE, || {
         hosts.iter().for_each(|host| drop(host.tick()));
         let describe = |host: &&Host| format!("{:?}\n", host.tunnel.lock().as_mut().map(Tunnel::status));
-        is_done().then_some(()).ok_or_else(|| hosts.iter().map(describe).collect())
+        is_done().ok_or_else(|| hosts.iter().map(describe).collect())
     });
 }
 

@@ -1,5 +1,6 @@
 //! Tests opening, adopting, repairing and removing the device.
 
+use std::assert_matches;
 use std::fs;
 
 use crate::tests::host::{
@@ -170,18 +171,18 @@ fn failures_to_open_are_typed_and_leave_no_device() {
         let host = Host::new(1, device);
         let open = |config| host.enter(|| Tunnel::open(config).unwrap_err());
         let named = |name: &str| Config { device: name.to_owned(), ..host.config.clone() };
-        assert!(matches!(open(named("lo")), Error::DeviceNameTaken(_)));
-        assert!(matches!(open(named("sixteen-letters-x")), Error::BadDeviceName(_)));
+        assert_matches!(open(named("lo")), Error::DeviceNameTaken(_));
+        assert_matches!(open(named("sixteen-letters-x")), Error::BadDeviceName(_));
         let failing = Config { command: vec!["false".into()], force_user_space: true, ..host.config.clone() };
-        assert!(matches!(open(failing), Error::Process(_)));
+        assert_matches!(open(failing), Error::Process(_));
         let without_rights = host.enter(|| {
             // SAFETY: takes no pointer. Unlike libc's wrapper, the system call changes this thread only.
             assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, 65_534, 65_534, 65_534) }, 0);
             Tunnel::open(host.config.clone()).unwrap_err()
         });
-        assert!(matches!(without_rights, Error::NoRights), "{without_rights}");
+        assert_matches!(without_rights, Error::NoRights, "{without_rights}");
         let _other = host.enter(|| std::net::UdpSocket::bind(("0.0.0.0", PORT)).unwrap());
-        assert!(matches!(open(host.config.clone()), Error::PortTaken(PORT)));
+        assert_matches!(open(host.config.clone()), Error::PortTaken(PORT));
         assert!(!host.run("ip link").contains(DEVICE));
         assert!(!host.config.directory.exists());
     }

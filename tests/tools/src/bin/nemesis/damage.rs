@@ -231,7 +231,7 @@ fn use_up_addresses(host: &Machine) {
         until("the last claim", 3 * TIMEOUT, || {
             let is_last =
                 |line: &str| line.contains(&format!("{stack}/broken.105")) && line.contains("assigned to this node");
-            host.log("agent")[earlier..].lines().any(is_last).then_some(()).ok_or_else(String::new)
+            host.log("agent")[earlier..].lines().any(is_last).ok_or_else(String::new)
         });
         host.sh(&format!("dunlin rm {stack} --ack 1"));
     }

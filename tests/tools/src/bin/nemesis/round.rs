@@ -176,7 +176,7 @@ impl Round {
 
     /// Parses a round as it is printed.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let words = text.strip_suffix(",long").unwrap_or(text);
+        let words = text.trim_suffix(",long");
         let mut faults: Vec<Fault> = Vec::new();
         for word in words.split(',') {
             let fault = Fault::parse(word)?;

@@ -1,5 +1,6 @@
 //! The addresses of containers and services, and what the map says about replicas.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::model::{
@@ -56,7 +57,7 @@ fn deploy_in_mixed_cluster_names_the_nodes_without_network_once() {
     };
     assert_eq!(about_network(&mut cluster, &[("web", containers(1))]), [""; 0]);
     let warnings = about_network(&mut cluster, &[("web", containers(1)), ("db", containers(1))]);
-    assert!(matches!(&warnings[..], [only] if only.contains("on n0, n2,")), "{warnings:?}");
+    assert_matches!(&warnings[..], [only] if only.contains("on n0, n2,"), "{warnings:?}");
 }
 
 #[test]
