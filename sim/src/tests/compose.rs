@@ -98,7 +98,7 @@ fn folder_mount_pins_a_service_and_file_mount_does_not() -> Result<(), String> {
 fn invalid_compose_file_is_rejected_with_both_locations() {
     let inline = "compose:\n  text: |\n    services:\n      web: {image: x, deploy: {replica: 3}}\n";
     let refusal = read(&scenario("joined", inline, "")).expect_err("no such key");
-    assert!(refusal.starts_with("shop.yaml:10: compose.text: ") && refusal.contains("\ncompose:2:"), "{refusal}");
+    assert!(refusal.starts_with("shop.yaml:9: compose.text: ") && refusal.contains("\ncompose:2:"), "{refusal}");
     let missing = read(&scenario("joined", "compose: {file: none.yaml}\n", "")).expect_err("no such file");
     assert!(missing.starts_with("shop.yaml:8: compose.file: no such file"), "{missing}");
     let stranger = BY_FILE.replace("import:", "impart:");
