@@ -87,8 +87,7 @@ fn files_stay_within_line_limit() {
     for path in sources() {
         let file = relative(&path);
         let lines = without_tests(&fs::read_to_string(&path).expect("text")).len();
-        let is_generated = file.starts_with("tests/client/") && file.ends_with("/shapes.rs");
-        if !is_test_file(&file) && !is_generated && lines > allowed(&file, "file", MAX_FILE) {
+        if !is_test_file(&file) && lines > allowed(&file, "file", MAX_FILE) {
             long.push(format!("{file}: {lines} lines"));
         }
     }

@@ -1,6 +1,6 @@
 //! The macros for enums that the API shows as words, such as `alive` or `set-aside`.
 //!
-//! A released row keeps such a field as a `String`, because a newer agent may send a word that this version does not
+//! A row keeps such a field as a `String`, because a newer agent may send a word that this version does not
 //! know. Code that fills the field takes the word from the enum, and code that decides reads it through an accessor.
 
 /// Declares an enum from rows of `"word" => Variant`, with `ALL`, `as_str`, `parse` and `Display`.

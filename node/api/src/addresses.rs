@@ -53,19 +53,10 @@ pub struct AddressBody {
 
 /// `POST /v1/public-zones`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PublicZoneBody {
     /// The name, such as `in.example.com`.
     pub name: String,
     /// The absolute path of a program that updates the name at a DNS provider. Without one, the entries answer for it.
     #[serde(default)]
     pub hook: Option<String>,
-}
-
-impl PublicZoneBody {
-    /// The body for a name, with or without a hook.
-    #[must_use]
-    pub fn new(name: &str, hook: Option<String>) -> Self {
-        Self { name: name.to_owned(), hook }
-    }
 }

@@ -18,7 +18,6 @@ routes! {
 
 /// `POST /v1/move-in` and `POST /v1/move-in/plan`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct MoveInBody {
     /// The project, with its folder in `options`.
     pub project: DeployBody,
@@ -30,17 +29,8 @@ pub struct MoveInBody {
     pub anonymous: BTreeMap<String, AnonymousMount>,
 }
 
-impl MoveInBody {
-    /// A project without volumes.
-    #[must_use]
-    pub const fn new(project: DeployBody) -> Self {
-        Self { project, named: BTreeSet::new(), anonymous: BTreeMap::new() }
-    }
-}
-
 /// The place at which a container has an anonymous volume.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct AnonymousMount {
     /// The service's name within the project.
     pub service: String,
@@ -48,12 +38,4 @@ pub struct AnonymousMount {
     pub slot: u32,
     /// The path in the container.
     pub target: String,
-}
-
-impl AnonymousMount {
-    /// The mount at `target` of a service's replica.
-    #[must_use]
-    pub const fn new(service: String, slot: u32, target: String) -> Self {
-        Self { service, slot, target }
-    }
 }

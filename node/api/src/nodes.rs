@@ -1,8 +1,7 @@
 //! Nodes: their listing, an operator's orders, and predictions about changes to them.
 
-use dunlin_core::lenient::read_flattened;
 pub use dunlin_core::query::ask::{Change, DataChange, Risk, Supposed, Survival};
-pub use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService, ExtendedNodeRow, NodeRow};
+pub use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService, NodeRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +10,7 @@ use crate::{Ack, WrittenBody, default_timeout_ms};
 
 routes! {
     /// Nodes, with their state and free resources
-    GET "/v1/nodes" ListNodes -> Vec<ExtendedNodeRow>, Read, Readers;
+    GET "/v1/nodes" ListNodes -> Vec<NodeRow>, Read, Readers;
 
     /// Drain or cordon a node, set its labels or taints, or undo one of these
     POST "/v1/nodes/order" OrderNode(OrderNodeBody) -> OrderedNode, Write("dunlin nodes"), Admins, open_to_ui();
@@ -26,7 +25,7 @@ routes! {
     POST "/v1/whatif" WhatIf(WhatIfBody) -> Supposed, Read, ReadersOfAll, open_to_ui();
 
     /// The stacks that would not survive the loss of some node or uplink; nothing changes
-    GET "/v1/whatif/risks" ListRisks -> Vec<ExtendedRiskRow>, Read, ReadersByRow, open_to_ui();
+    GET "/v1/whatif/risks" ListRisks -> Vec<RiskRow>, Read, ReadersByRow, open_to_ui();
 
     /// Nodes and services as input for the simulator, without programs and environments
     GET "/v1/flock" ExportCluster -> ClusterExport, Read, Admins, strict();
@@ -93,7 +92,7 @@ pub struct WhatIfBody {
     pub changes: Vec<Change>,
 }
 
-/// A stack that would not survive the loss of a node.
+/// A stack that would not survive the loss of a node or an uplink.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RiskRow {
     /// The stack.
@@ -104,22 +103,7 @@ pub struct RiskRow {
     pub why: String,
     /// A command or a step that prevents it.
     pub remedy: String,
-}
-
-/// A stack that would not survive the loss of a node or an uplink, with the fields that version 0.4.0 lacks.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct ExtendedRiskRow {
-    /// The fields of every version.
-    #[serde(flatten, deserialize_with = "read_flattened")]
-    pub base: RiskRow,
     /// The addresses of the sites without whose uplink it would not survive, each alone.
     #[serde(default)]
     pub uplinks: Vec<String>,
-}
-
-impl From<RiskRow> for ExtendedRiskRow {
-    fn from(base: RiskRow) -> Self {
-        Self { base, uplinks: Vec::new() }
-    }
 }

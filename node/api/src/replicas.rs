@@ -2,9 +2,7 @@
 
 use dunlin_core::contract::RequestRejection;
 pub use dunlin_core::query::ask::{CandidateRow, Explained, Taken};
-pub use dunlin_core::query::{
-    AllocationRow, ExitRow, ExtendedAllocationRow, FirstStartFailureRow, ImageCheckRow, PastAllocationRow, PullRow,
-};
+pub use dunlin_core::query::{AllocationRow, ExitRow, FirstStartFailureRow, ImageCheckRow, PastAllocationRow, PullRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +15,7 @@ routes! {
     GET "/v1/allocations" ListAllocations {
         /// Only those of this `stack/service`.
         service: Option<String>,
-    } -> Vec<ExtendedAllocationRow>, Read, ReadersByRow;
+    } -> Vec<AllocationRow>, Read, ReadersByRow;
 
     /// Ended allocations that this node has seen, newest first
     GET "/v1/allocations/past" ListPastAllocations -> Vec<PastAllocationRow>, Read, ReadersByRow, open_to_ui();

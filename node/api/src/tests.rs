@@ -1,7 +1,5 @@
 //! Reads the rows of older and newer agents.
 
-mod added_field;
-
 use dunlin_core::lenient::try_read;
 use serde_json::json;
 

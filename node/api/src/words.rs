@@ -19,7 +19,6 @@ word_accessors! {
 
 word_enum! {
     /// Why a point of history exists. [`PointRow`] says how long each stays.
-    #[non_exhaustive]
     pub enum PointCause {
         "hourly" => Hourly,
         "saved" => Saved,
@@ -32,7 +31,6 @@ word_enum! {
 
 word_enum! {
     /// The state of the points from before an update.
-    #[non_exhaustive]
     pub enum UpdatePoints {
         "awaited" => Awaited,
         "saving" => Saving,
@@ -44,7 +42,6 @@ word_enum! {
 
 word_enum! {
     /// The state of a rollback with data.
-    #[non_exhaustive]
     pub enum RollbackStatus {
         "running" => Running,
         "failed" => Failed,
@@ -54,7 +51,6 @@ word_enum! {
 
 word_enum! {
     /// How a node answers a query for a DNS name.
-    #[non_exhaustive]
     pub enum NameStanding {
         "exists" => Exists,
         "nothing" => Nothing,

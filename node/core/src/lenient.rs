@@ -22,15 +22,6 @@ pub fn try_read<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
     T::deserialize(Lenient { value, is_root: true })
 }
 
-/// Reads a field with `#[serde(flatten)]` leniently. Serde buffers such a field, and would read it strictly.
-///
-/// # Errors
-/// The value around the field is no object.
-pub fn read_flattened<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
-    let fields = serde::Deserialize::deserialize(deserializer)?;
-    try_read(&Value::Object(fields)).map_err(serde::de::Error::custom)
-}
-
 struct Lenient<'a> {
     value: &'a Value,
     is_root: bool,

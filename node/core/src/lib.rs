@@ -79,11 +79,6 @@ pub mod text;
 pub mod validate;
 pub mod view;
 
-/// The paths from which clients of version 0.3.0 import a deploy's mounted paths.
-pub mod storage {
-    pub use crate::contract::paths::{Finding, Kind, LocalPath, PathUse};
-}
-
 pub use boot::Base;
 pub use counts::Counts;
 pub use dunlin_placement::TOGETHER;

@@ -11,8 +11,7 @@ use dunlin_gossip::wire::{Kind, Record, codec};
 
 use crate::contract::SecretRejection;
 use crate::contract::limits::{MAX_SECRET_NAME, MAX_SECRETS};
-// Clients of version 0.3.0 import these types from here.
-pub use crate::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
+use crate::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use crate::snapshot::Batch;
 use crate::text::node_name;
 use crate::view::View;

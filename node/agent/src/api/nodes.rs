@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{
-    AppointVoters, DataChange, ExportCluster, ExtendedRiskRow, ListExtendedNodes, ListExtendedRisks, OrderNode,
-    OrderNodeBody, OrderWord, OrderedNode, Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
+    AppointVoters, DataChange, ExportCluster, ListNodes, ListRisks, OrderNode, OrderNodeBody, OrderWord, OrderedNode,
+    Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
 };
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
 use dunlin_core::query::ask::DataAction;
@@ -30,7 +30,7 @@ const PATHS_TIMEOUT: Duration = Duration::from_secs(2);
 const IMAGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn add_routes(router: &mut Router) {
-    router.add_listing::<ListExtendedNodes>(query::extended_nodes);
+    router.add_listing::<ListNodes>(query::nodes);
     router.add_listing::<ExportCluster>(query::cluster);
     router.add(what_if);
     router.add(list_risks);
@@ -61,7 +61,7 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
 }
 
 /// Supposes the loss of each node and of each uplink in a turn of its own. A stack has one row for each remedy.
-async fn list_risks(call: ApiCall<ListExtendedRisks>) -> Result<Vec<ExtendedRiskRow>, Rejection> {
+async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection> {
     let handle = &call.context.handle;
     let nodes = handle.read(|node| ask::list_critical_nodes(node.view(), &node.voters().voters)).await?;
     let sites = handle.read(|node| ask::list_critical_uplinks(node.view(), &node.voters().voters)).await?;
@@ -79,15 +79,15 @@ async fn list_risks(call: ApiCall<ListExtendedRisks>) -> Result<Vec<ExtendedRisk
         let supposed = check_hosts(&call.context, supposed).await?;
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
-                let row = RiskRow { stack: application.stack.clone(), nodes: Vec::new(), why, remedy };
+                let row = RiskRow { stack: application.stack.clone(), why, remedy, ..RiskRow::default() };
                 let key = (row.stack.clone(), row.remedy.clone());
-                let row = rows.entry(key).or_insert_with(|| ExtendedRiskRow::from(row));
+                let row = rows.entry(key).or_insert(row);
                 match &uplink {
                     Some(site) => row.uplinks.push(site.clone()),
-                    None => row.base.nodes.extend(supposed.gone.iter().cloned()),
+                    None => row.nodes.extend(supposed.gone.iter().cloned()),
                 }
                 row.uplinks.dedup();
-                row.base.nodes.dedup();
+                row.nodes.dedup();
             }
         }
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::{
-    Ack, AddBody, AddService, DropBody, ExplainReplica, Explained, ListConflicts, ListExtendedAllocations,
-    ListLocations, ListPastAllocations, ListRollouts, ListServices, ListShippedFiles, ListStacks, OrderRollout,
-    RemoveBody, RemoveService, RemoveStack, ResolveBody, ResolveConflict, RestartBody, RestartServices, Restarted,
-    RolloutBody, RolloutWord, RunNow, ScaleBody, ScaleService, ShippedFileRow, StartBody, StartServices, StopBody,
-    StopServices, WrittenBody, default_timeout_ms,
+    Ack, AddBody, AddService, DropBody, ExplainReplica, Explained, ListAllocations, ListConflicts, ListLocations,
+    ListPastAllocations, ListRollouts, ListServices, ListShippedFiles, ListStacks, OrderRollout, RemoveBody,
+    RemoveService, RemoveStack, ResolveBody, ResolveConflict, RestartBody, RestartServices, Restarted, RolloutBody,
+    RolloutWord, RunNow, ScaleBody, ScaleService, ShippedFileRow, StartBody, StartServices, StopBody, StopServices,
+    WrittenBody, default_timeout_ms,
 };
 use dunlin_core::Node;
 use dunlin_core::contract::{AccessRejection, Power, Rejection, Request, RequestRejection, RolloutOrder};
@@ -50,9 +50,9 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(resolve_conflict);
 }
 
-async fn list_allocations(call: ApiCall<ListExtendedAllocations>) -> Result<Answer, Rejection> {
+async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Rejection> {
     let Some(service) = call.params.service else {
-        return router::list(call.context, Listing::of::<ListExtendedAllocations>(query::extended_allocations)).await;
+        return router::list(call.context, Listing::of::<ListAllocations>(query::allocations)).await;
     };
     let service = read::service_key(&service)?;
     call.context.handle.read(move |node| answer::json(200, &query::allocations_of(node, &service))).await?

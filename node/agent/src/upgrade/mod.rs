@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use dunlin_api::{BinaryStatus, ListExtendedAllocations, Step};
+use dunlin_api::{BinaryStatus, ListAllocations, Step};
 use dunlin_core::query;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
@@ -210,7 +210,7 @@ impl Upgrader {
 
     async fn request_trial(&self, order: &Order, permit: SemaphorePermit<'_>) -> Result<(), UpgradeError> {
         let status: Status = self.read(Listing::Status).await?;
-        let allocations = self.read(Listing::of::<ListExtendedAllocations>(query::extended_allocations)).await?;
+        let allocations = self.read(Listing::of::<ListAllocations>(query::allocations)).await?;
         let baseline = Baseline::new(&status.node, status.has_peers(), allocations);
         let files = self.files.clone();
         let can_inherit_sockets = blocking(move || {

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use dunlin_api::status::{PeerSnapshot, Trust};
 use dunlin_api::{
-    AllocationRow, Endpoint, ExtendedAllocationRow, ExtendedNodeRow, GetStatus, ListAllocations, ListExtendedNodes,
-    ListServices, ListStacks, ListUsage, NoBody, NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
+    AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, ListUsage, NoBody,
+    NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
 };
 use dunlin_core::text::cpus;
 use dunlin_gossip::model::{Phase, ServiceKind};
@@ -50,14 +50,8 @@ pub(super) fn retain_rows<T: DeserializeOwned + Default>(list: &mut Value, mut k
 }
 
 pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
-    let document = fetch(client, ListExtendedNodes, args)?;
-    show(&document, args, |rows: Vec<Value>| print_nodes(rows.iter().map(read_extended_node).collect()))
-}
-
-fn read_extended_node(row: &Value) -> ExtendedNodeRow {
-    let mut node: ExtendedNodeRow = read_lenient(row);
-    node.base = read_node(row);
-    node
+    let document = fetch(client, ListNodes, args)?;
+    show(&document, args, |rows: Vec<Value>| print_nodes(rows.iter().map(read_node).collect()))
 }
 
 /// Reads a node's row. An agent of 0.2.0 counts only allocations, which include ended ones.
@@ -66,7 +60,7 @@ pub(super) fn read_node(row: &Value) -> NodeRow {
     if row["replicas"].is_null() { NodeRow { replicas: node.allocations, ..node } } else { node }
 }
 
-fn print_nodes(rows: Vec<ExtendedNodeRow>) -> Result<(), Failure> {
+fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
     let has_sites = rows.iter().any(|row| !row.site.is_empty());
     let mut head = vec!["NAME", "STATE", "ADDRESS"];
     if has_sites {
@@ -76,12 +70,11 @@ fn print_nodes(rows: Vec<ExtendedNodeRow>) -> Result<(), Failure> {
     let optional = &["ENTRY", "OUTSIDE", "SITE", "ZONE", "REPLICAS", "ADDRESS", "ID"];
     let mut table = Table::new(&head).optional_columns(optional);
     let tenths = |milli: u64| format!("{}.{}", milli / 1_000, milli % 1_000 / 100);
-    for extended in &rows {
-        let row = &extended.base;
+    for row in &rows {
         let name = format!("{}{}", cell(&row.name), if row.me { " (this)" } else { "" });
         let mut cells = vec![name, state(row), cell(&row.address)];
         if has_sites {
-            cells.extend([cell(&extended.outside_address), yes_no(extended.entry), cell(&extended.site)]);
+            cells.extend([cell(&row.outside_address), yes_no(row.entry), cell(&row.site)]);
         }
         cells.extend([
             cell(&row.zone),
@@ -164,7 +157,7 @@ pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
     if let Some(what) = &args.what {
         retain_rows(&mut document, |row: &AllocationRow| matches(&row.replica, what));
     }
-    show(&document, &args.listing, |rows: Vec<ExtendedAllocationRow>| {
+    show(&document, &args.listing, |rows: Vec<AllocationRow>| {
         let mut rows: Vec<AllocationRow> = rows.into_iter().map(render::replica::with_image_health).collect();
         let count = rows.len();
         if !args.all {

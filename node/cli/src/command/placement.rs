@@ -5,9 +5,9 @@ mod wait;
 use std::collections::BTreeSet;
 
 use dunlin_api::{
-    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, ExtendedRiskRow, Headroom,
-    ListCopies, ListExtendedAllocations, ListExtendedRisks, ListProblems, Move, PlanDeploy, Planned, Supposed,
-    Survival, UrlChange, WhatIf, WhatIfBody,
+    AddressMove, CandidateRow, DataChange, Endpoint as _, ExplainReplica, Explained, Headroom, ListAllocations,
+    ListCopies, ListProblems, ListRisks, Move, PlanDeploy, Planned, RiskRow, Supposed, Survival, UrlChange, WhatIf,
+    WhatIfBody,
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ask::{Change, DataAction, ReplicaAction};
@@ -54,7 +54,7 @@ pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
     let body = WhatIfBody { changes: parse_changes(args)? };
     let forecast = || {
         if args.lose_any {
-            return fetch(client, ListExtendedRisks, &args.listing);
+            return fetch(client, ListRisks, &args.listing);
         }
         client.at_least(args.listing.at_least).send(WhatIf.untyped(), &body, TIMEOUT)
     };
@@ -91,19 +91,19 @@ fn warn_of_processors(client: &Client, is_affected: impl Fn(&String) -> bool) ->
     Ok(())
 }
 
-fn print_risks(rows: Vec<ExtendedRiskRow>) -> Result<(), Failure> {
+fn print_risks(rows: Vec<RiskRow>) -> Result<(), Failure> {
     let mut table = Table::new(&["APPLICATION", "WITHOUT", "WHY", "REMEDY"]);
     for row in rows {
         let without = describe_losses(&row);
-        table.row([row.base.stack, without, row.base.why, row.base.remedy].iter().map(|text| cell(text)).collect());
+        table.row([row.stack, without, row.why, row.remedy].iter().map(|text| cell(text)).collect());
     }
     table.print("each application would survive the loss of any one node")
 }
 
 /// Names the nodes and uplinks that a stack needs. An uplink appears as `--lose` takes it.
-fn describe_losses(row: &ExtendedRiskRow) -> String {
+fn describe_losses(row: &RiskRow) -> String {
     let uplinks = row.uplinks.iter().map(|site| format!("uplink={site}")).collect();
-    let lists = [row.base.nodes.clone(), uplinks].into_iter().filter(|names| !names.is_empty());
+    let lists = [row.nodes.clone(), uplinks].into_iter().filter(|names| !names.is_empty());
     lists.map(listed).collect::<Vec<String>>().join(", ")
 }
 
@@ -211,8 +211,8 @@ pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {
     show(&answer, &args.listing, |answer: Explained| {
         print_explained(&answer)?;
         let service = answer.replica.rsplit_once('.').map(|(service, _)| service.to_owned());
-        let mut rows = client.get(ListExtendedAllocations { service }).unwrap_or_default();
-        rows.retain(|row| row.base.replica == answer.replica);
+        let mut rows = client.get(ListAllocations { service }).unwrap_or_default();
+        rows.retain(|row| row.replica == answer.replica);
         super::wait::describe_pulls(&rows).iter().try_for_each(|pull| render::print_line(pull))?;
         super::last_lines::show_replica(client, answer.replica);
         Ok(())

@@ -34,7 +34,8 @@ pub(super) fn add(client: &Client, name: &str, args: &AddressAdd) -> CommandResu
         let problem = format!("--routed and --on are for floating addresses, and {name} is a name");
         return Err(Failure::usage(problem, "leave them out"));
     }
-    let written = client.send(AddPublicZone, &PublicZoneBody::new(name, args.hook.clone()), WRITE_TIMEOUT)?;
+    let body = PublicZoneBody { name: name.to_owned(), hook: args.hook.clone() };
+    let written = client.send(AddPublicZone, &body, WRITE_TIMEOUT)?;
     std::thread::sleep(REPORT_DELAY);
     let rows = client.at_least(Some(written.hlc)).get(ListPublicZones)?;
     let row = rows.into_iter().find(|row| row.address == name && row.hook.is_some() == args.hook.is_some());

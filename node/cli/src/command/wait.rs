@@ -9,7 +9,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 pub(super) use deadline::Deadline;
-use dunlin_api::{AllocationRow, ExtendedAllocationRow, RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
+use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, StackRow, Topic, WrittenBody};
 use dunlin_compose::Project;
 use dunlin_core::query::ServiceState;
 use dunlin_gossip::hlc::Hlc;
@@ -57,7 +57,7 @@ struct Rows {
     stack: Option<StackRow>,
     services: Vec<ServiceRow>,
     rollouts: BTreeMap<String, RolloutRow>,
-    allocations: Vec<ExtendedAllocationRow>,
+    allocations: Vec<AllocationRow>,
 }
 
 /// The state of a wait at one moment.
@@ -178,8 +178,7 @@ impl StackWait {
             let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
             // The `monitor` period has a known length and does not count against the timeout.
             if !open.is_empty() && is_late {
-                let mut jobs =
-                    rows.allocations.iter().map(|row| &row.base).filter(|row| open_jobs.contains(&row.service));
+                let mut jobs = rows.allocations.iter().filter(|row| open_jobs.contains(&row.service));
                 if let Some(failure) = jobs.find_map(describe_retried_job) {
                     return Err(failure);
                 }
@@ -202,8 +201,8 @@ impl StackWait {
         let stacks: Vec<StackRow> = watch.rows(Topic::Stacks)?;
         let services = watch.rows(Topic::Services)?;
         let rollouts = rollouts_by_service(watch)?;
-        let mut allocations: Vec<ExtendedAllocationRow> = watch.rows(Topic::Allocations)?;
-        allocations.retain(|row| self.services.contains_key(&row.base.service));
+        let mut allocations: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
+        allocations.retain(|row| self.services.contains_key(&row.service));
         Ok(Rows { stack: stacks.into_iter().find(|row| row.stack == self.stack), services, rollouts, allocations })
     }
 
@@ -249,7 +248,7 @@ impl StackWait {
         let mut replicas = Vec::new();
         let mut first_starts = Vec::new();
         for row in &rows.allocations {
-            let Some(rollout) = lasting.get(&row.base.service).filter(|it| it.asked == row.base.revision) else {
+            let Some(rollout) = lasting.get(&row.service).filter(|it| it.asked == row.revision) else {
                 continue;
             };
             let shown = replica::with_image_health(row.clone());
@@ -262,19 +261,14 @@ impl StackWait {
             if row.first_start && deadline::awaits_first_result(row) {
                 first_starts.push(shown.replica);
             }
-            replicas.push(row.base.clone());
+            replicas.push(row.clone());
         }
         open.extend(find_missing_replicas(lasting.into_values(), &replicas));
         Ok(Progress { open, monitor: longest, replicas, open_jobs, first_starts })
     }
 
     /// Fails if a replica's state ends the wait. `is_unwatched` is true if its rollout ignores failures.
-    fn check_replica(
-        &self,
-        row: &ExtendedAllocationRow,
-        shown: &AllocationRow,
-        is_unwatched: bool,
-    ) -> Result<(), Failure> {
+    fn check_replica(&self, row: &AllocationRow, shown: &AllocationRow, is_unwatched: bool) -> Result<(), Failure> {
         let failed_check = row.image_check.as_ref().filter(|check| check.healthy == Some(false));
         // A rollout that is rolling back ignores failures too, and reports itself once it is done.
         let has_no_policy = is_unwatched && self.services.get(&shown.service).is_none_or(Duration::is_zero);

@@ -1,21 +1,21 @@
 //! The words for the state of a replica, which all views share.
 
-use dunlin_api::{AllocationRow, ExtendedAllocationRow};
+use dunlin_api::AllocationRow;
 use dunlin_core::text::{RESTART_SHOWN, RESTARTING, RUN_ONCE_HINT, restarts};
 use dunlin_gossip::model::Phase;
 use dunlin_gossip::time::Wall;
 
 /// A row whose phase is the result of its image's health check, as Docker shows it. In JSON, the phase stays `running`.
-pub(crate) fn with_image_health(row: ExtendedAllocationRow) -> AllocationRow {
-    if row.base.phase() != Some(Phase::Running) {
-        return row.base;
+pub(crate) fn with_image_health(row: AllocationRow) -> AllocationRow {
+    if row.phase() != Some(Phase::Running) {
+        return row;
     }
-    let phase = match row.image_check.and_then(|check| check.healthy) {
+    let phase = match row.image_check.as_ref().and_then(|check| check.healthy) {
         Some(true) => Phase::Healthy,
         Some(false) => Phase::Unhealthy,
-        None => return row.base,
+        None => return row,
     };
-    AllocationRow { phase: phase.to_string(), ..row.base }
+    AllocationRow { phase: phase.to_string(), ..row }
 }
 
 /// True if a replica is between two runs.

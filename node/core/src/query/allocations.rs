@@ -13,7 +13,7 @@ use dunlin_gossip::wire::RecordId;
 use super::behind::{refused_update, waits_for_old};
 use super::miss::{self, Leaving, all_reasons};
 use super::waves::{claimable_reason, why_not_updated};
-use super::{AllocationRow, ExitRow, ExtendedAllocationRow, ports, startup, unclaimed};
+use super::{AllocationRow, ExitRow, ports, startup, unclaimed};
 use crate::allocation::ending::exit_code_in;
 use crate::allocation::learn::is_learnable;
 use crate::contract::WaitReason;
@@ -25,20 +25,14 @@ use crate::{images, projection};
 /// All allocations, and the replicas that wait for one, in the order of their names.
 #[must_use]
 pub fn allocations(node: &Node) -> Vec<AllocationRow> {
-    extended_allocations(node).into_iter().map(|row| row.base).collect()
-}
-
-/// The rows of [`allocations`] with all their fields.
-#[must_use]
-pub fn extended_allocations(node: &Node) -> Vec<ExtendedAllocationRow> {
     let view = node.view();
     let claims = view.nodes().iter().flat_map(|(at, known)| known.allocations.iter().map(|(id, a)| (*at, *id, &**a)));
     allocation_rows(node, claims, view.services().iter())
 }
 
-/// The rows of [`extended_allocations`] that belong to one service. The cost does not grow with other services.
+/// The rows of [`allocations`] that belong to one service. The cost does not grow with other services.
 #[must_use]
-pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<ExtendedAllocationRow> {
+pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<AllocationRow> {
     let view = node.view();
     allocation_rows(node, view.of_service(service), view.services().get(service).map(|current| (service, current)))
 }
@@ -47,8 +41,8 @@ fn allocation_rows<'a>(
     node: &Node,
     claims: impl Iterator<Item = (NodeId, AllocId, &'a Allocation)>,
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
-) -> Vec<ExtendedAllocationRow> {
-    let mut rows: Vec<(ReplicaKey, ExtendedAllocationRow)> = Vec::new();
+) -> Vec<AllocationRow> {
+    let mut rows: Vec<(ReplicaKey, AllocationRow)> = Vec::new();
     let mut leaving = miss::leaving(node, None);
     for (at, id, alloc) in claims {
         rows.push((alloc.replica.clone(), allocation_row(node, at, id, alloc, leaving.remove(&(at, id)))));
@@ -61,19 +55,16 @@ fn allocation_rows<'a>(
 }
 
 /// Sorts rows by replica, then by epoch.
-fn sort_rows(mut rows: Vec<(ReplicaKey, ExtendedAllocationRow)>) -> Vec<ExtendedAllocationRow> {
-    rows.sort_by(|a, b| (&a.0, a.1.base.epoch).cmp(&(&b.0, b.1.base.epoch)));
+fn sort_rows(mut rows: Vec<(ReplicaKey, AllocationRow)>) -> Vec<AllocationRow> {
+    rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
 /// The rows of a job's finished slots whose allocations are gone.
-pub(super) fn finished_rows(
-    node: &Node,
-    key: &ServiceKey,
-) -> impl Iterator<Item = (ReplicaKey, ExtendedAllocationRow)> {
+pub(super) fn finished_rows(node: &Node, key: &ServiceKey) -> impl Iterator<Item = (ReplicaKey, AllocationRow)> {
     let view = node.view();
     let ends = view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
-    ends.map(|end| (end.replica.clone(), finished_row(node, end).into()))
+    ends.map(|end| (end.replica.clone(), finished_row(node, end)))
 }
 
 /// A replica that has no node.
@@ -111,11 +102,11 @@ pub(super) fn allocation_row(
     id: AllocId,
     alloc: &Allocation,
     leaves: Option<Leaving>,
-) -> ExtendedAllocationRow {
+) -> AllocationRow {
     let view = node.view();
     let base = base_row(node, at, id, alloc, leaves);
     if !view.is_up(at) || base.ended_ms.is_some() || matches!(alloc.phase, Phase::Stopping | Phase::Exited) {
-        return base.into();
+        return base;
     }
     startup::extend(view, base, alloc, || image_of(&view.wanted(&alloc.replica)?.service))
 }
@@ -180,6 +171,7 @@ fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Op
             .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))
             .unwrap_or_else(|| why_not_updated(node, at, alloc)),
+        ..AllocationRow::default()
     };
     match view.fault_for(at, &alloc.replica.service).filter(|_| alloc.holds_resources()).map(|fault| fault.to_string())
     {
@@ -217,54 +209,28 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
         node: node_name(node.view(), end.node),
         node_id: end.node.to_string(),
         phase: phase.as_str().into(),
-        ready: false,
         revision: end.revision.to_string(),
         image: find_image(view, &end.replica, end.revision),
         epoch: end.epoch.0,
-        endpoint: Vec::new(),
-        network_address: None,
-        closed_addresses: Vec::new(),
-        cpu_reserved_milli: 0,
-        memory_reserved_bytes: 0,
-        learnt: false,
-        restarts: 0,
-        last_exit: None,
-        cannot_move: false,
-        update_refused: false,
         since_ms: end.began.0,
         ended_ms: Some(end.at.0),
         exit_code: end.code,
-        reason: None,
         detail: end.detail.clone(),
+        ..AllocationRow::default()
     }
 }
 
-pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Waiting) -> ExtendedAllocationRow {
-    ExtendedAllocationRow::from(AllocationRow {
-        id: String::new(),
+pub(super) fn waiting_row(node: &Node, Waiting { replica, current, reason }: &Waiting) -> AllocationRow {
+    AllocationRow {
         replica: replica_text(node.view(), replica),
         service: replica.service.to_string(),
-        node: String::new(),
-        node_id: String::new(),
         phase: AllocationRow::WAITING.into(),
-        ready: false,
         revision: current.revision.to_string(),
         image: image_of(&current.service),
-        epoch: 0,
-        endpoint: Vec::new(),
-        network_address: None,
-        closed_addresses: Vec::new(),
         cpu_reserved_milli: current.service.spec.reservation.cpu_milli,
         memory_reserved_bytes: current.service.spec.reservation.memory_bytes,
-        learnt: false,
-        restarts: 0,
-        last_exit: None,
-        cannot_move: false,
-        update_refused: false,
-        since_ms: 0,
-        ended_ms: None,
-        exit_code: None,
         reason: Some(reason.code().into()),
         detail: reason.to_string(),
-    })
+        ..AllocationRow::default()
+    }
 }

@@ -19,9 +19,8 @@ use serde::Serialize;
 pub use tables::{Rows, RowsByTopic, Tables, Topic};
 
 use super::allocations::{allocation_row, finished_rows, waiting_replicas, waiting_row};
-use super::node_sites::extended_node_row;
 use super::{
-    ExtendedAllocationRow, ProblemRow, ServiceState, count_replicas, miss, problems, rollouts, service_row, stack_row,
+    AllocationRow, ProblemRow, ServiceState, count_replicas, miss, node_row, problems, rollouts, service_row, stack_row,
 };
 use crate::engine::Node;
 use crate::journal::Touched;
@@ -261,9 +260,9 @@ impl Feed {
         let name = &service.service;
         let mut entries = Vec::from([entry(Topic::Services, name, &service), entry(Topic::Rollouts, name, &rollout)]);
         entries.extend(problems.into_iter().map(problem_entry));
-        entries.extend(finished_rows(node, key).map(|(_, row)| entry(Topic::Allocations, &row.base.id, &row)));
+        entries.extend(finished_rows(node, key).map(|(_, row)| entry(Topic::Allocations, &row.id, &row)));
         let waiting = waiting.iter().map(|waiting| waiting_row(node, waiting));
-        entries.extend(waiting.map(|row| entry(Topic::Allocations, &row.base.replica, &row)));
+        entries.extend(waiting.map(|row| entry(Topic::Allocations, &row.replica, &row)));
         entries
     }
 
@@ -286,8 +285,8 @@ impl Feed {
         true
     }
 
-    fn put_allocation(&mut self, row: &ExtendedAllocationRow) {
-        let (topic, key, text) = entry(Topic::Allocations, &row.base.id, row);
+    fn put_allocation(&mut self, row: &AllocationRow) {
+        let (topic, key, text) = entry(Topic::Allocations, &row.id, row);
         self.tables.put(topic, &key, &text);
     }
 
@@ -320,7 +319,7 @@ impl Feed {
 }
 
 fn node_entries(node: &Node, id: NodeId) -> Vec<Entry> {
-    let row = extended_node_row(node, id).map(|row| entry(Topic::Nodes, &row.base.id, &row));
+    let row = node_row(node, id).map(|row| entry(Topic::Nodes, &row.id, &row));
     let problems = problems::of_node(node, id).into_iter().chain(problems::hosts::of_host(node, id));
     row.into_iter().chain(problems.map(problem_entry)).collect()
 }

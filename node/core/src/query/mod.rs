@@ -20,7 +20,6 @@ pub(crate) mod miss;
 mod moves;
 mod named;
 mod network;
-mod node_sites;
 mod notify;
 mod ports;
 mod problems;
@@ -40,7 +39,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 pub use addresses::{AddressPortRow, AddressRow, addresses};
-pub use allocations::{allocations, allocations_of, extended_allocations};
+pub use allocations::{allocations, allocations_of};
 pub use backups::{BackupTargetRow, backup_targets};
 pub use certificates::{CertificateRow, certificates};
 pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
@@ -50,7 +49,8 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, DeviceGroup, DriverKind, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, Workload,
+    Allocation, DeviceGroup, DriverKind, NodeHeader, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName,
+    Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_placement::{self as placement, WaitingReplica};
@@ -60,7 +60,6 @@ use miss::Wait;
 pub use moves::{MoveProgress, MoveRow, move_progress, moves};
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
-pub use node_sites::{ExtendedNodeRow, extended_nodes};
 pub use notify::{NotifyRow, notify_targets, sightings};
 pub use problems::hosts::host_problems;
 pub use problems::loss::NodeLoss;
@@ -74,7 +73,7 @@ pub use rows::{
     AllocationRow, AutoscaleRow, ExitRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow,
     TokenRow, WaveNodeRow, WaveRow,
 };
-pub use startup::{ExtendedAllocationRow, FirstStartFailureRow, ImageCheckRow, PullRow};
+pub use startup::{FirstStartFailureRow, ImageCheckRow, PullRow};
 pub use volumes::{VolumeRow, volumes};
 use waves::{wave_row, wave_text};
 pub use words::{
@@ -109,6 +108,7 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
     let header = known.header.as_deref();
     let text = |value: Option<&String>| value.cloned().unwrap_or_default();
     let orders = view.orders_of(id);
+    let outside = known.stated().and_then(NodeHeader::outside_address);
     Some(NodeRow {
         id: id.to_string(),
         name: header.map_or_else(String::new, |h| h.name.to_string()),
@@ -132,6 +132,9 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
         version: text(header.map(|h| &h.version)),
         me: id == view.me(),
         voter: node.voters().voters.contains(&id),
+        outside_address: outside.as_ref().map_or_else(String::new, ToString::to_string),
+        entry: view.sites().is_entry(id),
+        site: view.sites().of(id).as_ref().map_or_else(String::new, ToString::to_string),
     })
 }
 

@@ -19,7 +19,6 @@ use crate::view::View;
 
 /// A public name that follows the healthy entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PublicZoneRow {
     /// The name.
     pub address: String,
@@ -41,7 +40,6 @@ pub struct PublicZoneRow {
 
 /// A record at the operator's DNS provider.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct ZoneRecordRow {
     /// Its name, without the last dot.
     pub name: String,

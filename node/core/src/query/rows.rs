@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{FirstStartFailureRow, ImageCheckRow, PullRow};
+
 use crate::counts::Counts;
 
 /// Stands for a part of a specification in JSON schemas. The API does not promise the fields of these types.
@@ -60,6 +62,15 @@ pub struct NodeRow {
     pub me: bool,
     /// True if it votes on the leases of `partition: majority` services.
     pub voter: bool,
+    /// The public address under which other sites see it, or empty.
+    #[serde(default)]
+    pub outside_address: String,
+    /// True if the internet reaches it at that address.
+    #[serde(default)]
+    pub entry: bool,
+    /// The lowest outside address of its site, or empty.
+    #[serde(default)]
+    pub site: String,
 }
 
 /// A service.
@@ -207,6 +218,18 @@ pub struct AllocationRow {
     pub reason: Option<String>,
     /// Details for people. For a waiting replica, why no node takes it.
     pub detail: String,
+    /// The pull for which it, or its next revision, waits.
+    #[serde(default)]
+    pub pull: Option<PullRow>,
+    /// Its image's own health check, unless the service has one.
+    #[serde(default)]
+    pub image_check: Option<ImageCheckRow>,
+    /// True while its first start on empty data runs.
+    #[serde(default)]
+    pub first_start: bool,
+    /// Set if its first start has failed or was interrupted, so that its data may be half made.
+    #[serde(default)]
+    pub first_start_failure: Option<FirstStartFailureRow>,
 }
 
 /// The end of one run of an allocation.

@@ -8,34 +8,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::AllocationRow;
-use crate::lenient::read_flattened;
 use crate::text::{bytes, node_name};
 use crate::view::View;
 
-/// An allocation, or a replica that waits for one, with the fields that version 0.4.0 lacks.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct ExtendedAllocationRow {
-    /// The fields of every version.
-    #[serde(flatten, deserialize_with = "read_flattened")]
-    pub base: AllocationRow,
-    /// The pull for which it, or its next revision, waits.
-    #[serde(default)]
-    pub pull: Option<PullRow>,
-    /// Its image's own health check, unless the service has one.
-    #[serde(default)]
-    pub image_check: Option<ImageCheckRow>,
-    /// True while its first start on empty data runs.
-    #[serde(default)]
-    pub first_start: bool,
-    /// Set if its first start has failed or was interrupted, so that its data may be half made.
-    #[serde(default)]
-    pub first_start_failure: Option<FirstStartFailureRow>,
-}
-
 /// The progress of a pull.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PullRow {
     /// The bytes that have arrived.
     pub done_bytes: u64,
@@ -49,7 +26,6 @@ pub struct PullRow {
 
 /// The state of an image's own health check.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct ImageCheckRow {
     /// True if it passes, false if it has used up its retries, and null before either.
     pub healthy: Option<bool>,
@@ -59,7 +35,6 @@ pub struct ImageCheckRow {
 
 /// The end of a first start that did not finish.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct FirstStartFailureRow {
     /// When a node noticed it (milliseconds since 1970).
     pub at_ms: u64,
@@ -69,21 +44,15 @@ pub struct FirstStartFailureRow {
     pub detail: String,
 }
 
-impl From<AllocationRow> for ExtendedAllocationRow {
-    fn from(base: AllocationRow) -> Self {
-        Self { base, ..Self::default() }
-    }
-}
-
 /// Adds the state of an allocation's start to its row. `next_image` is the image of the revision in force.
 pub(super) fn extend(
     view: &View,
-    mut base: AllocationRow,
+    mut row: AllocationRow,
     alloc: &Allocation,
     next_image: impl FnOnce() -> Option<String>,
-) -> ExtendedAllocationRow {
+) -> AllocationRow {
     let pull = alloc.pull.as_deref().map(|pull| {
-        let image = if alloc.ready_once { next_image() } else { base.image.clone() };
+        let image = if alloc.ready_once { next_image() } else { row.image.clone() };
         let text = describe_pull(view, pull, &image.unwrap_or_default());
         PullRow { done_bytes: pull.done_bytes, total_bytes: pull.total_bytes, advancing: pull.is_advancing, text }
     });
@@ -98,7 +67,7 @@ pub(super) fn extend(
         Some(ImageHealth::Healthy) | None => None,
     };
     if let Some(note) = note {
-        base.detail = if base.detail.is_empty() { note.to_string() } else { format!("{note}; {}", base.detail) };
+        row.detail = if row.detail.is_empty() { note.to_string() } else { format!("{note}; {}", row.detail) };
     }
 
     let image_check = health.map(|health| ImageCheckRow {
@@ -111,7 +80,7 @@ pub(super) fn extend(
         allocation: failure.allocation.to_string(),
         detail: failure.detail.clone(),
     });
-    ExtendedAllocationRow { base, pull, image_check, first_start, first_start_failure }
+    AllocationRow { pull, image_check, first_start, first_start_failure, ..row }
 }
 
 fn describe_pull(view: &View, pull: &ImagePull, image: &str) -> String {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_api::{AllocationRow, ListExtendedAllocations, ServiceRow};
+use dunlin_api::{AllocationRow, ListAllocations, ServiceRow};
 use dunlin_gossip::model::Phase;
 use serde_json::{Value, json};
 
@@ -33,11 +33,10 @@ pub(super) fn list(stack: &Stack<'_>) -> Result<Vec<Container>, Failure> {
 }
 
 pub(super) fn of_services(client: &Client, services: &[ServiceRow]) -> Result<Vec<Container>, Failure> {
-    let rows = client.get(ListExtendedAllocations::default())?;
+    let rows = client.get(ListAllocations::default())?;
     let mut services = services.to_vec();
     for service in &mut services {
-        service.health_checked |=
-            rows.iter().any(|row| row.image_check.is_some() && row.base.service == service.service);
+        service.health_checked |= rows.iter().any(|row| row.image_check.is_some() && row.service == service.service);
     }
     let rows: Vec<AllocationRow> = rows.into_iter().map(render::replica::with_image_health).collect();
     Ok(combine(&services, &rows))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{AllocationRow, ExtendedAllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
+use dunlin_api::{AllocationRow, RolloutRow, ServiceRow, Topic, WrittenBody};
 use dunlin_core::contract::WaitCode;
 use dunlin_core::query::RolloutState;
 use dunlin_gossip::model::{Phase, ServiceKind};
@@ -86,8 +86,8 @@ fn wait_until_started(
     while !foreground::is_interrupted() {
         let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
         let rollouts: Vec<RolloutRow> = watch.rows(Topic::Rollouts)?;
-        let mut rows: Vec<ExtendedAllocationRow> = watch.rows(Topic::Allocations)?;
-        rows.retain(|row| row.base.service.starts_with(&stack.key("")));
+        let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
+        rows.retain(|row| row.service.starts_with(&stack.key("")));
         deadline.observe(&rows, Instant::now());
         let pulls = if goal.shows_pulls { describe_pulls(&rows) } else { Vec::new() };
         let rows: Vec<AllocationRow> = rows.into_iter().map(with_image_health).collect();

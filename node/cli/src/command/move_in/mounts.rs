@@ -63,7 +63,8 @@ impl Volumes {
         } else if is_cache(&service.spec.caches, target) {
             "the file marks it as a cache"
         } else if has_slot {
-            let mount = AnonymousMount::new(container.label("service").to_owned(), slot, target.to_owned());
+            let mount =
+                AnonymousMount { service: container.label("service").to_owned(), slot, target: target.to_owned() };
             if let Some(other) = self.anonymous.insert(volume.to_owned(), mount) {
                 let other = other.service;
                 self.differences.push(format!("{name} shares volume {volume} with {other}, and the file does not"));

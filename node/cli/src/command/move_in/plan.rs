@@ -148,10 +148,7 @@ impl Plan {
             }
         }
         let project = deploy::build_body(self.stack.clone(), project, &self.source.0, client, push_to)?;
-        let mut body = MoveInBody::new(project);
-        body.named.clone_from(&self.volumes.named);
-        body.anonymous.clone_from(&self.volumes.anonymous);
-        Ok(body)
+        Ok(MoveInBody { project, named: self.volumes.named.clone(), anonymous: self.volumes.anonymous.clone() })
     }
 
     /// Asks the agent what the deploy would do, and refuses unless each replica would start.

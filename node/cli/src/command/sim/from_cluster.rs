@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use dunlin_api::{ExportCluster, ExtendedNodeRow, ListExtendedNodes, ListRoundTrips, RoundTripsRow};
+use dunlin_api::{ExportCluster, ListNodes, ListRoundTrips, NodeRow, RoundTripsRow};
 use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService};
 use dunlin_gossip::model::{Mode, ServiceName, StackName};
 use dunlin_sim::scenario::{number_zones, parse, quoted, service_text};
@@ -33,7 +33,7 @@ struct Row {
 
 pub(in crate::command) fn run(client: &Client, args: &SimFromCluster) -> CommandResult {
     let cluster = client.get(ExportCluster)?;
-    let draft = Draft::new(cluster, &client.get(ListExtendedNodes)?, client.get(ListRoundTrips))?;
+    let draft = Draft::new(cluster, &client.get(ListNodes)?, client.get(ListRoundTrips))?;
     let text = draft.text(args)?;
     let file = args.out.clone();
     let name = file.display().to_string();
@@ -74,7 +74,7 @@ type Times = BTreeMap<(u32, u32), Vec<u64>>;
 impl Draft {
     fn new(
         cluster: ClusterExport,
-        rows: &[ExtendedNodeRow],
+        rows: &[NodeRow],
         trips: Result<Vec<RoundTripsRow>, Failure>,
     ) -> Result<Self, Failure> {
         let mut left_out = Vec::new();
@@ -457,18 +457,19 @@ mod tests {
         assert!(Draft::new(ClusterExport { nodes: Vec::new(), services: Vec::new() }, &[], Ok(Vec::new())).is_err());
     }
 
-    fn row(name: &str, address: &str, site: &str, is_entry: bool) -> ExtendedNodeRow {
-        let mut row = ExtendedNodeRow::default();
-        row.base.name = name.to_owned();
-        row.base.state = Some("alive".to_owned());
-        row.base.address = format!("{address}:7400");
-        row.site = site.to_owned();
-        row.entry = is_entry;
-        row
+    fn row(name: &str, address: &str, site: &str, is_entry: bool) -> NodeRow {
+        NodeRow {
+            name: name.to_owned(),
+            state: Some("alive".to_owned()),
+            address: format!("{address}:7400"),
+            site: site.to_owned(),
+            entry: is_entry,
+            ..NodeRow::default()
+        }
     }
 
-    fn draft_of(rows: &[ExtendedNodeRow], trips: Vec<RoundTripsRow>) -> Draft {
-        let nodes = rows.iter().map(|row| node(&row.base.name, None)).collect();
+    fn draft_of(rows: &[NodeRow], trips: Vec<RoundTripsRow>) -> Draft {
+        let nodes = rows.iter().map(|row| node(&row.name, None)).collect();
         Draft::new(ClusterExport { nodes, services: Vec::new() }, rows, Ok(trips)).expect("a cluster")
     }
 

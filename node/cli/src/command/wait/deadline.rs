@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use dunlin_api::ExtendedAllocationRow;
+use dunlin_api::AllocationRow;
 use dunlin_gossip::model::Phase;
 
 use crate::args::Durability;
@@ -47,15 +47,14 @@ impl Deadline {
     }
 
     /// Looks for progress in the current rows of the services that the command waits for.
-    pub(crate) fn observe(&mut self, rows: &[ExtendedAllocationRow], now: Instant) {
+    pub(crate) fn observe(&mut self, rows: &[AllocationRow], now: Instant) {
         let Some(progressed_at) = &mut self.progressed_at else { return };
         for row in rows {
-            let step = match row.base.ended_ms {
+            let step = match row.ended_ms {
                 Some(_) => Some(Step::Finished),
-                None => row.base.ready.then_some(Step::Ready),
+                None => row.ready.then_some(Step::Ready),
             };
-            let is_new =
-                step.is_some_and(|step| self.steps.insert((row.base.replica.clone(), row.base.revision.clone(), step)));
+            let is_new = step.is_some_and(|step| self.steps.insert((row.replica.clone(), row.revision.clone(), step)));
             if is_new || row.pull.as_ref().is_some_and(|pull| pull.advancing) || awaits_first_result(row) {
                 *progressed_at = now;
             }
@@ -69,11 +68,9 @@ impl Deadline {
 }
 
 /// True while a first start, or the check of an image, has no result yet. The check's own timing bounds that.
-pub(super) fn awaits_first_result(row: &ExtendedAllocationRow) -> bool {
+pub(super) fn awaits_first_result(row: &AllocationRow) -> bool {
     let is_unchecked = row.image_check.as_ref().is_some_and(|check| check.healthy.is_none());
-    (row.first_start || is_unchecked)
-        && row.base.restarts < super::MAX_RESTARTS
-        && row.base.phase() == Some(Phase::Running)
+    (row.first_start || is_unchecked) && row.restarts < super::MAX_RESTARTS && row.phase() == Some(Phase::Running)
 }
 
 #[cfg(test)]

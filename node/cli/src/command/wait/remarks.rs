@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{ExtendedAllocationRow, FirstStartFailureRow, ListExtendedAllocations};
+use dunlin_api::{AllocationRow, FirstStartFailureRow, ListAllocations};
 use dunlin_core::text::RESTART_SHOWN;
 use dunlin_gossip::time::Wall;
 
@@ -19,9 +19,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_PULLS: usize = 10;
 
 /// Describes the pull of each host.
-pub(crate) fn describe_pulls(rows: &[ExtendedAllocationRow]) -> Vec<String> {
+pub(crate) fn describe_pulls(rows: &[AllocationRow]) -> Vec<String> {
     // The replicas of a service on one host share their pull, and report it at different times.
-    let pulls = rows.iter().filter_map(|row| Some(((&row.base.node, &row.base.service), &row.pull.as_ref()?.text)));
+    let pulls = rows.iter().filter_map(|row| Some(((&row.node, &row.service), &row.pull.as_ref()?.text)));
     let pulls: BTreeMap<_, _> = pulls.collect();
     let texts: BTreeSet<String> = pulls.iter().map(|((node, _), text)| cell(&format!("{node} {text}"))).collect();
     let more = (texts.len() > MAX_PULLS).then(|| format!("{} more pulls", texts.len() - MAX_PULLS));
@@ -35,12 +35,12 @@ pub(super) struct Remarks {
     shown: Option<(Vec<String>, Instant)>,
     /// The output of each failed first start, by its allocation and time. Two restarts later, the host has lost it.
     outputs: BTreeMap<(String, u64), Option<String>>,
-    rows: Vec<ExtendedAllocationRow>,
+    rows: Vec<AllocationRow>,
 }
 
 impl Remarks {
     /// Takes the current rows, and shows the progress of their pulls now and then.
-    pub(super) fn observe(&mut self, client: &Client, rows: &[ExtendedAllocationRow]) {
+    pub(super) fn observe(&mut self, client: &Client, rows: &[AllocationRow]) {
         let interval = if std::io::stderr().is_terminal() { TERMINAL_INTERVAL } else { LOG_INTERVAL };
         let pulls = describe_pulls(rows);
         if !pulls.is_empty() && self.shown.as_ref().is_none_or(|(old, at)| *old != pulls && at.elapsed() >= interval) {
@@ -50,7 +50,7 @@ impl Remarks {
         }
 
         for (row, failure) in list_failed_first_starts(rows) {
-            let read = || last_lines::read_run(client, &failure.allocation, &row.base.replica, failure.at_ms);
+            let read = || last_lines::read_run(client, &failure.allocation, &row.replica, failure.at_ms);
             self.outputs.entry((failure.allocation.clone(), failure.at_ms)).or_insert_with(read);
         }
         self.rows = rows.to_vec();
@@ -59,7 +59,7 @@ impl Remarks {
     /// Prints what the last rows show beyond the result of the wait. With `keeps_data`, it advises no deletion.
     pub(super) fn print_conclusions(&self, keeps_data: bool) {
         for (row, failure) in list_failed_first_starts(&self.rows) {
-            let replica = &row.base.replica;
+            let replica = &row.replica;
             if let Some(Some(output)) = self.outputs.get(&(failure.allocation.clone(), failure.at_ms)) {
                 eprintln!("output of the first start of {replica}:{output}");
             }
@@ -74,10 +74,10 @@ impl Remarks {
 
         let mut services = BTreeSet::new();
         for row in &self.rows {
-            let replica = &row.base.replica;
+            let replica = &row.replica;
             let remark = match &row.image_check {
                 Some(check) if check.healthy == Some(false) => {
-                    format!("warning: {replica}: {}", cell(&row.base.detail))
+                    format!("warning: {replica}: {}", cell(&row.detail))
                 }
                 _ if row.first_start => {
                     format!("note: {replica} is still in its first start; a stop may harm its data")
@@ -87,7 +87,7 @@ impl Remarks {
                 }
                 Some(_) | None => continue,
             };
-            if services.insert(&row.base.service) {
+            if services.insert(&row.service) {
                 eprintln!("{remark}");
             }
         }
@@ -98,24 +98,24 @@ impl Remarks {
 /// with its container, so no later deploy can say it.
 pub(crate) fn warn_of_unfinished_first_starts(client: &Client, is_affected: impl Fn(&str) -> bool) {
     // An agent that does not answer fails the stop itself, with the better message.
-    let mut rows = client.get(ListExtendedAllocations::default()).unwrap_or_default();
-    rows.retain(|row| is_affected(&row.base.service));
+    let mut rows = client.get(ListAllocations::default()).unwrap_or_default();
+    rows.retain(|row| is_affected(&row.service));
     let failed = list_failed_first_starts(&rows).into_iter().map(|(row, _)| row);
     for row in rows.iter().filter(|row| row.first_start).chain(failed) {
-        eprintln!("warning: {} has not finished its first start, so its data may be half made", row.base.replica);
+        eprintln!("warning: {} has not finished its first start, so its data may be half made", row.replica);
     }
 }
 
 /// The first recent failure of each service.
-fn list_failed_first_starts(rows: &[ExtendedAllocationRow]) -> Vec<(&ExtendedAllocationRow, &FirstStartFailureRow)> {
+fn list_failed_first_starts(rows: &[AllocationRow]) -> Vec<(&AllocationRow, &FirstStartFailureRow)> {
     let now = Wall(crate::render::now_ms());
     let mut services = BTreeSet::new();
     // Between two runs of a crash loop, the last failure is that of a start which found its data still empty.
-    let is_repeated = |row: &ExtendedAllocationRow, failure: &FirstStartFailureRow| {
-        let is_last = row.base.last_exit.as_ref().is_some_and(|exit| exit.at_ms == failure.at_ms);
-        is_last && row.base.restarts > 1 && row.base.is_starting()
+    let is_repeated = |row: &AllocationRow, failure: &FirstStartFailureRow| {
+        let is_last = row.last_exit.as_ref().is_some_and(|exit| exit.at_ms == failure.at_ms);
+        is_last && row.restarts > 1 && row.is_starting()
     };
     let failed = rows.iter().filter_map(|row| Some((row, row.first_start_failure.as_ref()?)));
     let recent = failed.filter(|(row, it)| now < Wall(it.at_ms).plus(RESTART_SHOWN) && !is_repeated(row, it));
-    recent.filter(|(row, _)| services.insert(&row.base.service)).collect()
+    recent.filter(|(row, _)| services.insert(&row.service)).collect()
 }

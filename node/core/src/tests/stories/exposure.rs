@@ -5,14 +5,14 @@ use core::net::IpAddr;
 use dunlin_gossip::model::Exposure;
 
 use super::*;
-use crate::query::{self, ExtendedNodeRow};
+use crate::query::{self, NodeRow};
 
 const OUTSIDE: IpAddr = IpAddr::V4(core::net::Ipv4Addr::new(192, 0, 2, 2));
 
 /// The row of node 1, as node 0 lists it.
-fn row(cluster: &Cluster) -> ExtendedNodeRow {
-    let rows = query::extended_nodes(cluster.hosts[0].node.as_ref().expect("it runs"));
-    rows.into_iter().find(|row| !row.base.me).unwrap_or_default()
+fn row(cluster: &Cluster) -> NodeRow {
+    let rows = query::nodes(cluster.hosts[0].node.as_ref().expect("it runs"));
+    rows.into_iter().find(|row| !row.me).unwrap_or_default()
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn reached_outside_address_is_listed_and_dialled_but_not_advertised() {
     cluster.hosts[1].header.service_address = [10, 0, 0, 12].into();
     cluster.hosts[1].header.addresses = vec![([10, 0, 0, 12], 7400).into()];
     cluster.boot(1);
-    cluster.until("the address is known", 20, |f| row(f).base.address == "10.0.0.12:7400");
+    cluster.until("the address is known", 20, |f| row(f).address == "10.0.0.12:7400");
     assert_eq!(row(&cluster).outside_address, "");
 
     let exposure = Exposure { outside: Some(OUTSIDE), is_reached: true, neighbour: None };

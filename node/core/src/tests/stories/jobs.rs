@@ -511,7 +511,7 @@ fn listing_of_one_service_equals_its_part_of_the_whole_listing() {
     let node = cluster.hosts[0].node.as_ref().expect("it is up");
     let parts = ["huge", "none", "sum", "web"].map(|name| query::allocations_of(node, &key(name)));
     assert_eq!(parts.each_ref().map(Vec::len), [1, 0, 1, 3]);
-    assert_eq!(parts.concat(), query::extended_allocations(node));
+    assert_eq!(parts.concat(), query::allocations(node));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use dunlin_gossip::model::{
 
 use super::*;
 use crate::contract::{ContainerFacts, DriverEvent, ImageCheck};
-use crate::query::{self, ExtendedAllocationRow};
+use crate::query::{self, AllocationRow};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -44,8 +44,8 @@ fn empty_data() -> Option<ContainerFacts> {
     Some(ContainerFacts { empty_mounts: 1, ..ContainerFacts::default() })
 }
 
-fn rows(cluster: &Cluster, n: usize) -> Vec<ExtendedAllocationRow> {
-    query::extended_allocations(cluster.hosts[n].node.as_ref().expect("it is up"))
+fn rows(cluster: &Cluster, n: usize) -> Vec<AllocationRow> {
+    query::allocations(cluster.hosts[n].node.as_ref().expect("it is up"))
 }
 
 fn problems(cluster: &Cluster, n: usize) -> Vec<String> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dunlin_api::{ExtendedNodeRow, RoundTripsRow};
+use dunlin_api::{NodeRow, RoundTripsRow};
 use dunlin_core::query::ExportedNode;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::is_public;
@@ -27,12 +27,11 @@ pub(super) struct Sites {
 
 impl Sites {
     /// Groups the simulated `nodes` by the sites that their `rows` show.
-    pub(super) fn new(nodes: &[ExportedNode], rows: &[ExtendedNodeRow]) -> Self {
+    pub(super) fn new(nodes: &[ExportedNode], rows: &[NodeRow]) -> Self {
         // A reinstalled host has the name of a node that is down.
-        let live =
-            rows.iter().filter(|row| matches!(row.base.state(), Some(MemberState::Alive | MemberState::Suspect)));
+        let live = rows.iter().filter(|row| matches!(row.state(), Some(MemberState::Alive | MemberState::Suspect)));
         let known: BTreeMap<&str, Site> =
-            live.map(|row| (row.base.name.as_str(), (row.site.clone(), find_kind(row)))).collect();
+            live.map(|row| (row.name.as_str(), (row.site.clone(), find_kind(row)))).collect();
 
         let mut sites = Self::default();
         for (number, node) in nodes.iter().enumerate() {
@@ -79,10 +78,10 @@ impl Sites {
     }
 }
 
-fn find_kind(row: &ExtendedNodeRow) -> SiteKind {
+fn find_kind(row: &NodeRow) -> SiteKind {
     if !row.entry {
         SiteKind::Nat
-    } else if row.base.address.parse::<SocketAddr>().is_ok_and(|address| is_public(address.ip())) {
+    } else if row.address.parse::<SocketAddr>().is_ok_and(|address| is_public(address.ip())) {
         SiteKind::Public
     } else {
         SiteKind::Cloud
