@@ -1,5 +1,6 @@
 //! Checks that data directories written by earlier builds open without loss. `tests/fixtures/make` created them.
 
+mod settings;
 mod standby;
 
 use std::assert_matches;
@@ -95,6 +96,16 @@ impl Stored {
         let headers = self.values::<NodeHeader>(Kind::HEADER);
         headers.into_iter().find(|header| header.name.as_str() == "n1").expect("the header of n1")
     }
+}
+
+/// Restarts the first agent on an unpacked fixture and without an engine. Returns the rows of `dunlin services`.
+fn start_agent_on(cluster: &mut Cluster, folder: &TempDir) -> Value {
+    cluster.kill_node(0);
+    std::fs::remove_dir_all(&cluster.nodes[0].dir).unwrap();
+    std::fs::rename(folder.path().join("data"), &cluster.nodes[0].dir).unwrap();
+    cluster.start_agent_with(0, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
+    let node = &cluster.nodes[0];
+    until("the agent to answer", TIMEOUT, || node.json(&["services"]).map_err(|_| node.log()))
 }
 
 fn address(text: &str) -> IpAddr {
@@ -207,13 +218,7 @@ fn agent_starts_on_each_fixture_and_lists_its_services() {
     }
     let mut cluster = Cluster::start_on_network(1);
     for name in FIXTURES {
-        cluster.kill_node(0);
-        let folder = unpack(name);
-        std::fs::remove_dir_all(&cluster.nodes[0].dir).unwrap();
-        std::fs::rename(folder.path().join("data"), &cluster.nodes[0].dir).unwrap();
-        cluster.start_agent_with(0, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
-        let node = &cluster.nodes[0];
-        let rows = until("the agent to answer", TIMEOUT, || node.json(&["services"]).map_err(|_| node.log()));
+        let rows = start_agent_on(&mut cluster, &unpack(name));
         let names: BTreeSet<&str> = rows.as_array().unwrap().iter().filter_map(|row| row["service"].as_str()).collect();
         assert_eq!(
             Vec::from_iter(names),

@@ -279,7 +279,7 @@ fn read_services(
     fields::set_docker_views(services, &mut found, log);
     fields::link_peers(services, &mut found, log);
     fields::mark_together(&mut found);
-    pre_start::label_jobs(services, &mut found);
+    pre_start::mark_jobs(services, &mut found);
     let (_, _, order, _) = given;
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.

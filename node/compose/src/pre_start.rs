@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::limits::{MAX_NAME, MAX_SERVICES};
-use dunlin_gossip::model::{RevisionId, ServiceName, ServiceSpec};
+use dunlin_gossip::model::{RevisionId, ServiceName};
 use dunlin_gossip::wire::codec;
 
 use crate::diagnostic::{Log, Mark};
@@ -195,15 +195,15 @@ fn set(node: &mut Node, path: &str, value: Node) {
     }
 }
 
-/// Labels each job with the hash of its service, so that the steps run again when the file changes the service.
-pub(crate) fn label_jobs(written: &Value<'_>, services: &mut Services) {
+/// Marks each job with the hash of its service, so that the steps run again when the file changes the service.
+pub(crate) fn mark_jobs(written: &Value<'_>, services: &mut Services) {
     for job in written.node.entries().iter().filter(|entry| entry.value.get(GENERATED).is_some()) {
         let owner = find_step_owner(&job.key).and_then(|name| services.get(&ServiceName::new(name).ok()?));
         let Some(revision) = owner.map(|(service, _)| RevisionId(hash64(&codec::encode(&service.spec)))) else {
             continue;
         };
         if let Some((job, _)) = ServiceName::new(&job.key).ok().and_then(|name| services.get_mut(&name)) {
-            job.spec.labels.insert(ServiceSpec::STEP_LABEL.to_string(), revision.to_string());
+            job.spec.pre_start_for = Some(revision);
         }
     }
 }

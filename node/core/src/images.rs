@@ -5,7 +5,6 @@
 //! [`WRITTEN_LABEL`] keeps the reference as written.
 
 pub mod cache;
-pub mod check;
 pub mod eviction;
 pub mod found;
 pub mod origin;

@@ -1,34 +1,24 @@
 //! `x-dunlin.port_variable`: whether a container gets `PORT` and `PORT_<name>`.
 //!
-//! A label holds the choice, and it outlasts the key. The file of a project that has moved in from Docker Compose has
+//! The choice outlasts the key. The file of a project that has moved in from Docker Compose has
 //! no such key, and its next deploy must change nothing.
 
 use alloc::collections::BTreeMap;
-use alloc::string::ToString;
 
 use dunlin_gossip::model::{Service, ServiceName, ServiceSpec, StackName};
 
 use crate::view::View;
 
-/// The label that keeps the choice: `true` or `false`.
-pub const LABEL: &str = "dunlin-port-variable";
-
 /// True if a service's containers get no port variables.
 #[must_use]
 pub fn is_off(spec: &ServiceSpec) -> bool {
-    read_choice(spec) == Some(false)
-}
-
-/// The choice of a service, if it has made one.
-#[must_use]
-pub fn read_choice(spec: &ServiceSpec) -> Option<bool> {
-    spec.labels.get(LABEL)?.parse().ok()
+    spec.port_variable == Some(false)
 }
 
 /// Makes the choice for a container that has made none. A process needs its variables to find its ports.
 pub fn choose(spec: &mut ServiceSpec, is_on: bool) {
     if spec.workload.image().is_some() {
-        spec.labels.entry(LABEL.to_string()).or_insert_with(|| is_on.to_string());
+        spec.port_variable.get_or_insert(is_on);
     }
 }
 

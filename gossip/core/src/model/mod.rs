@@ -109,8 +109,8 @@ pub use rollout::{
 pub use roster::{Removal, RemovalKind, RosterEntry, Token, TokenId};
 pub use sealed::{Sealed, StoredSecret};
 pub use service::{
-    Constraint, ConstraintOp, Exec, HealthCheck, Image, Mode, PortSpec, Prefer, Probe, Protocol, RestartCondition,
-    RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
+    CheckOverrides, Constraint, ConstraintOp, Exec, HealthCheck, Image, Mode, PortSpec, Prefer, Probe, Protocol,
+    RestartCondition, RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
 pub use startup::{FirstStart, FirstStartFailure, ImageHealth, ImagePull, PullStage};

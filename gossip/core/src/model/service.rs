@@ -136,13 +136,20 @@ pub struct ServiceSpec {
     pub host_paths: BTreeMap<String, super::HostPathFacts>,
     /// How long the writers of its data may be paused now and then, if short pauses yield no copy.
     pub copy_pause: Option<Duration>,
+    /// A `healthcheck` without `test`, which disables the image's own check or changes its timing.
+    pub check_overrides: Option<CheckOverrides>,
+    /// True if its `expose` is a deploy's guess at the port of its routes.
+    pub has_guessed_port: bool,
+    /// Whether its containers get `PORT` and `PORT_<name>`. They do if no file or deploy has chosen.
+    pub port_variable: Option<bool>,
+    /// Set for a job that is a step of `pre_start`. It is the hash of the step's service, so that the step runs again
+    /// when the file changes that service.
+    pub pre_start_for: Option<RevisionId>,
 }
 
 impl ServiceSpec {
     /// The longest `copy_pause`. It is below the 30 s for which a health check waits for the start of its command.
     pub const MAX_COPY_PAUSE: Duration = Duration::from_secs(20);
-    /// The label of a job that is a step of `pre_start`. Its value changes with the step's service.
-    pub const STEP_LABEL: &str = "pre-start-for";
 
     /// A specification with only a workload: no constraints, unlimited restarts and the default reservation. Tests,
     /// benchmarks and simulated services use it as a base. The Compose parser has its own defaults.
@@ -188,6 +195,10 @@ impl ServiceSpec {
             http: Vec::new(),
             autoscale: None,
             copy_pause: None,
+            check_overrides: None,
+            has_guessed_port: false,
+            port_variable: None,
+            pre_start_for: None,
         }
     }
 }
@@ -308,6 +319,21 @@ pub struct HealthCheck {
     pub retries: u32,
     /// Failures in this time after the start do not count.
     pub start_period: Duration,
+}
+
+/// The settings that replace those of an image's `HEALTHCHECK`. Zero keeps the image's value, as in Docker's API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CheckOverrides {
+    /// True if the check does not run.
+    pub disable: bool,
+    /// The time between two probes, in milliseconds.
+    pub interval_ms: u64,
+    /// The timeout of a probe, in milliseconds.
+    pub timeout_ms: u64,
+    /// The number of failures in a row that make the container unhealthy.
+    pub retries: u32,
+    /// The time after the start in which failures do not count, in milliseconds.
+    pub start_period_ms: u64,
 }
 
 /// One kind of health probe.

@@ -18,13 +18,10 @@ use alloc::vec::Vec;
 pub use diff::{RESTARTED, changed_fields};
 use dunlin_core::TOGETHER;
 use dunlin_core::docker::{EXPOSE_LABEL, cluster_socket_constraint};
-use dunlin_core::http::guesses::GUESS_LABEL;
 use dunlin_core::images::WRITTEN_LABEL;
-use dunlin_core::images::check::{CHECK_LABEL, CheckOverrides};
-use dunlin_core::port_variable;
 use dunlin_gossip::model::{
-    DockerView, FileTree, HealthCheck, Probe, ProtectionLevel, RolloutPolicy, Service, ServiceName, ServiceSpec,
-    StackName, StartCondition, VolumeName, Workload,
+    CheckOverrides, DockerView, FileTree, HealthCheck, Probe, ProtectionLevel, RolloutPolicy, Service, ServiceName,
+    ServiceSpec, StackName, StartCondition, VolumeName, Workload,
 };
 use dunlin_gossip::time::Duration;
 use mapping::{Mapping, duration};
@@ -163,6 +160,10 @@ fn write_service(definition: &Definition<'_>, project: &mut Project<'_>) -> Mapp
     if let Some(check) = &spec.health {
         write_health(check, &mut out);
     }
+    if let Some(overrides) = spec.check_overrides {
+        write_check_overrides(overrides, &mut out);
+    }
+    out.set_unless("x-dunlin.port_variable", spec.port_variable, None);
     write_labels(spec, &mut out);
     write_dependencies(spec, &mut out);
     write_docker_view(spec, &mut out);
@@ -188,7 +189,6 @@ fn write_health(check: &HealthCheck, out: &mut Mapping) {
     out.set_unless(&path("start_period"), duration(check.start_period), "0s".to_string());
 }
 
-/// Writes the labels of the file, and the keys that dunlin's own labels stand for.
 fn write_check_overrides(overrides: CheckOverrides, out: &mut Mapping) {
     let CheckOverrides { disable, interval_ms, timeout_ms, retries, start_period_ms } = overrides;
     out.put("healthcheck.disable", disable);
@@ -198,18 +198,14 @@ fn write_check_overrides(overrides: CheckOverrides, out: &mut Mapping) {
     }
 }
 
+/// Writes the labels of the file, and the keys that dunlin's own labels stand for.
 fn write_labels(spec: &ServiceSpec, out: &mut Mapping) {
     let mut labels = spec.labels.clone();
     out.put("x-dunlin.pinned_from", labels.remove(WRITTEN_LABEL));
     out.put("expose", labels.remove(EXPOSE_LABEL).map(|ports| ports.split(',').collect::<Value>()));
     out.put("x-ports", labels.remove(dunlin_routes::X_PORTS_LABEL).map(|ports| ports.split(',').collect::<Value>()));
-    labels.remove(GUESS_LABEL);
-    labels.remove(port_variable::LABEL);
-    out.set_unless("x-dunlin.port_variable", port_variable::read_choice(spec), None);
-    labels.remove(CHECK_LABEL);
-    if let Some(overrides) = CheckOverrides::read(&spec.labels) {
-        write_check_overrides(overrides, out);
-    }
+    // No key marks a job as a step, and the command line of 0.5.0 could not read an export with a new one.
+    labels.extend(spec.pre_start_for.map(|revision| (ServiceSpec::STEP_LABEL.to_string(), revision.to_string())));
     let is_together = labels.remove(TOGETHER).is_some();
     out.set_unless("x-dunlin.rebalance", is_together || !spec.placing.stays, true);
     out.put("labels", json!(labels));

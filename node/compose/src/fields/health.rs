@@ -7,8 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::num::NonZeroU16;
 
-use dunlin_core::images::check::CheckOverrides;
-use dunlin_gossip::model::{HealthCheck, Probe};
+use dunlin_gossip::model::{CheckOverrides, HealthCheck, Probe};
 use dunlin_gossip::time::{Duration, millis};
 
 use super::amounts::{duration, positive_duration};
@@ -78,16 +77,16 @@ enum ComposeCheck {
     OfImage(CheckOverrides),
 }
 
-/// Reads a service's `healthcheck`. Returns its check, or else the label with the settings for the image's check.
+/// Reads a service's `healthcheck`. Returns its check, or else the settings for the image's check.
 pub(crate) fn compose(
     service: &Fields<'_>,
     is_exec: bool,
     log: &mut Log<'_>,
-) -> (Option<HealthCheck>, Option<(String, String)>) {
+) -> (Option<HealthCheck>, Option<CheckOverrides>) {
     match service.get("healthcheck").and_then(|value| read_compose(value, is_exec, log)) {
         Some(ComposeCheck::Own(check)) => (Some(check), None),
-        Some(ComposeCheck::OfImage(overrides)) => (None, overrides.to_label()),
-        None => (None, None),
+        Some(ComposeCheck::OfImage(overrides)) if overrides != CheckOverrides::default() => (None, Some(overrides)),
+        Some(ComposeCheck::OfImage(_)) | None => (None, None),
     }
 }
 

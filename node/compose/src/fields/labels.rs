@@ -5,10 +5,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::model::{RevisionId, ServiceSpec};
 use dunlin_names::unreadable_label;
 
 use super::ports::Port;
 use crate::diagnostic::{Log, Mark};
+use crate::pre_start::find_step_owner;
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
@@ -20,16 +22,20 @@ const ALSO_HTTPS: &str = "dns-https";
 
 /// Reads the labels of a service. `labels` wins over `deploy.labels`, and within a list the last entry wins. HTTPS
 /// ports may add the label `dns-https`.
+///
+/// Also returns [`ServiceSpec::pre_start_for`], which the export of a step of `pre_start` has as a label.
 pub(crate) fn labels(
+    service_name: &str,
     ports: &[Port],
     service: Option<&Value<'_>>,
     deploy: Option<&Value<'_>>,
     log: &mut Log<'_>,
-) -> BTreeMap<String, String> {
+) -> (BTreeMap<String, String>, Option<RevisionId>) {
+    let may_be_step = find_step_owner(service_name).is_some();
     let mut labels = BTreeMap::new();
     for value in [deploy, service].into_iter().flatten() {
         each(value, log, |name, text, at, mark, log| {
-            if check_label(name, text, at, mark, log) {
+            if check_label(name, text, may_be_step, at, mark, log) {
                 labels.insert(name.to_string(), text.to_string());
             }
         });
@@ -38,7 +44,12 @@ pub(crate) fn labels(
     if !https.is_empty() {
         labels.entry(ALSO_HTTPS.to_string()).or_insert_with(|| https.join(","));
     }
-    labels
+
+    let pre_start_for = labels.get(ServiceSpec::STEP_LABEL).and_then(|text| ServiceSpec::read_step_label(text));
+    if pre_start_for.is_some() {
+        labels.remove(ServiceSpec::STEP_LABEL);
+    }
+    (labels, pre_start_for)
 }
 
 /// Reads a mapping or a list of `NAME=value`, without checking the names.
@@ -89,7 +100,7 @@ pub(super) fn each_optional(
     }
 }
 
-fn check_label(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
+fn check_label(name: &str, text: &str, may_be_step: bool, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
     let error = if name.trim().is_empty() {
         Some((format!("{} is not a valid label name", quoted(name)), FORMS))
     } else if name.starts_with(RESERVED) {
@@ -97,6 +108,10 @@ fn check_label(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log
             format!("{name} is set by the node: labels that begin with {RESERVED} are reserved"),
             "choose another name",
         ))
+    } else if ServiceSpec::RESERVED_LABELS.contains(&name) {
+        Some((format!("{name} is reserved: dunlin stores a setting under that name"), "choose another name"))
+    } else if name == ServiceSpec::STEP_LABEL && !may_be_step && ServiceSpec::read_step_label(text).is_some() {
+        Some((format!("{name} with 16 hexadecimal digits marks a step of 'pre_start'"), "choose another name"))
     } else {
         unreadable_label(name, text).map(|remedy| (format!("{} is not a valid {name}", quoted(text)), remedy))
     };

@@ -71,7 +71,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     };
     let ports = read_ports(&fields, dunlin_fields.as_ref(), context, log);
     let dunlin = dunlin(dunlin_fields.as_ref(), member.value.node, &ports, log);
-    let (compose_check, check_label) = health::compose(&fields, context.is_exec, log);
+    let (compose_check, check_overrides) = health::compose(&fields, context.is_exec, log);
     if let (Some(_), Some(at)) = (fields.get("healthcheck"), dunlin_check) {
         at.error(log, "the service has two health checks", "keep one of 'healthcheck' and 'x-dunlin.healthcheck'");
     }
@@ -87,9 +87,9 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     reserve_pids(&mut placing.further.pids, deploy.demand.pids_limit, dunlin_fields.as_ref(), log);
     let (port_ranges, local_ports) = ranges_and_local_ports(&ports);
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
-    let mut labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
+    let (mut labels, pre_start_for) = labels::labels(member.name, &ports, fields.get("labels"), of_deploy, log);
     labels.extend(dunlin_fields.as_ref().and_then(|f| workload::pinned_label(f, workload.as_ref()?, log)));
-    labels.extend(http::read_x_ports(member.value.node).into_iter().chain(check_label));
+    labels.extend(http::read_x_ports(member.value.node));
     let routes = dunlin_fields.as_ref().and_then(|f| f.get("http"));
     let constraints = deploy.constraints.into_iter().chain(more).chain(on_volume).chain(address_constraints(&ports));
     let constraints = places.note_constraints(constraints);
@@ -118,6 +118,8 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
         local_ports,
         host_ips: host_ips(&ports),
         labels,
+        check_overrides,
+        pre_start_for,
         naming: dunlin.naming,
         depends_on,
         networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
@@ -327,7 +329,7 @@ fn size(spec: &ServiceSpec) -> usize {
         .sum();
     let of_nodes = spec.placing.spread.iter().chain(spec.placing.skews.iter().map(|skew| &skew.label));
     let of_nodes: usize = of_nodes.map(|label| label.len() + 8).sum();
-    let labels: usize = spec.labels.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
+    let labels: usize = spec.stored_labels().iter().map(|(key, value)| key.len() + value.len() + 4).sum();
     // Each dependency has a name, plus up to 14 bytes for its condition and revision.
     let awaited: usize = spec.depends_on.iter().map(|next| next.service.as_str().len() + 14).sum();
     let placement = constraints + affinities + devices + of_nodes;

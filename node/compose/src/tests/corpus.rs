@@ -223,8 +223,7 @@ fn actual_facts(Service { mode, spec }: &Service, has_restart: bool) -> Facts {
     let Workload::Docker(image) = &spec.workload else { panic!("every service of the reference is a container") };
     let mut facts = container_facts(image);
     facts.extend(spec.environment.iter().map(|(name, value)| format!("environment: {name}={value}")));
-    let labels = spec.labels.iter().filter(|(name, _)| *name != dunlin_core::images::check::CHECK_LABEL);
-    facts.extend(labels.map(|(name, value)| format!("labels: {name}={value}")));
+    facts.extend(spec.labels.iter().map(|(name, value)| format!("labels: {name}={value}")));
     for (number, port) in spec.ports.iter().enumerate() {
         let [published, target] =
             [port.published, port.target].map(|port| port.map(|n| n.to_string()).unwrap_or_default());

@@ -280,7 +280,7 @@ fn port_variable_of_a_service_wins_over_that_of_the_file() {
         "x-dunlin: {port_variable: false}
 services: {a: {image: i}, b: {image: i, x-dunlin: {port_variable: true}}, c: {command: i}}",
     );
-    let choices = project.services.values().map(|service| dunlin_core::port_variable::read_choice(&service.spec));
+    let choices = project.services.values().map(|service| service.spec.port_variable);
     assert_eq!(Vec::from_iter(choices), [Some(false), Some(true), None]);
     assert!(image("").spec.labels.is_empty());
     check_process(&[(

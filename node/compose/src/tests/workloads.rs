@@ -112,11 +112,11 @@ fn health_checks_become_probes() {
 
 #[test]
 fn health_check_without_test_applies_to_that_of_the_image() {
-    use dunlin_core::images::check::CheckOverrides;
+    use dunlin_gossip::model::CheckOverrides;
     let read = |check: &str| {
         let project = parse_ok(&wrap(&format!("image: i\nhealthcheck: {check}")));
         assert_eq!(project.warnings, []);
-        CheckOverrides::read(&project.services.values().next().expect("a service").spec.labels)
+        project.services.values().next().expect("a service").spec.check_overrides
     };
     let unchanged = CheckOverrides::default();
     assert_eq!(read("{disable: true}"), Some(CheckOverrides { disable: true, ..unchanged }));
@@ -125,6 +125,7 @@ fn health_check_without_test_applies_to_that_of_the_image() {
         Some(CheckOverrides { interval_ms: 5_000, retries: 9, ..unchanged })
     );
     assert_eq!(read("{test: x, interval: 5s}"), None);
+    assert_eq!(read("{disable: false}"), None);
 }
 
 #[test]
@@ -247,6 +248,7 @@ fn service_and_deploy_labels_merge_into_one_set() {
     assert_eq!(labels("labels: {version: 2, primary: }\ndeploy: {labels: [com.example.a=1, version=2]}"), both);
     assert_eq!(labels("labels: [primary, version=2, com.example.a=1]"), both);
     assert_eq!(image("labels: {}").spec, image("").spec, "empty labels do not change the revision");
+    assert_eq!(labels("labels: [pre-start-for=web]"), [pair("pre-start-for", "web")]);
     let protocols = |last: usize| format!("h2, {}", "x".repeat(last));
     let alpn = |last: usize| format!("labels: {{dns-alpn: '{}'}}", protocols(last));
     assert_eq!(labels(&alpn(255)), [pair("dns-alpn", &protocols(255))]);
@@ -254,6 +256,10 @@ fn service_and_deploy_labels_merge_into_one_set() {
         ("labels: 1", &["4:13: services.s.labels: expected a mapping or a list, found the number 1"]),
         ("labels: ['=a']", &["4:14: services.s.labels[0]: \"\" is not a valid label name"]),
         ("labels: {dunlin.node: a}", &["4:14: services.s.labels.dunlin.node: dunlin.node is set by the node"]),
+        ("labels: [dunlin-healthcheck=a]", &["4:14: services.s.labels[0]: dunlin-healthcheck is reserved"]),
+        ("labels: [dunlin-guessed-port=true]", &["4:14: services.s.labels[0]: dunlin-guessed-port is reserved"]),
+        ("labels: [dunlin-port-variable=false]", &["4:14: services.s.labels[0]: dunlin-port-variable is reserved"]),
+        ("labels: [pre-start-for=00000000000000ab]", &["4:14: services.s.labels[0]: pre-start-for with 16 hex"]),
         ("labels: {dns-weight: some}", &["4:14: services.s.labels.dns-weight: \"some\" is not a valid dns-weight"]),
         ("labels: {dns-alpn: 'h2,,h3'}", &["4:14: services.s.labels.dns-alpn: \"h2,,h3\" is not a valid dns-alpn"]),
         ("labels: ['dns-alpn=h2,']", &["4:14: services.s.labels[0]: \"h2,\" is not a valid dns-alpn"]),

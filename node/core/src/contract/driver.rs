@@ -11,8 +11,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, DataOwner, DriverKind, HealthCheck, HostAddresses, HostIps, ImagePull, Port, PortHolder, Probe,
-    PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, CheckOverrides, DataOwner, DriverKind, HealthCheck, HostAddresses, HostIps, ImagePull, Port, PortHolder,
+    Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -149,6 +149,8 @@ pub struct StartSpec {
     pub names: ContainerNames,
     /// The service's labels, for drivers that support labels.
     pub labels: BTreeMap<String, String>,
+    /// The file's settings for the health check of its image.
+    pub check_overrides: Option<CheckOverrides>,
     /// The whole environment that dunlin gives it.
     pub environment: BTreeMap<String, String>,
     /// The variables in `environment` that yield to an image's own.

@@ -64,6 +64,7 @@ impl Node {
             workload: spec.workload.clone(),
             names: names_for_start(self.snapshot(), own),
             labels: spec.labels.clone(),
+            check_overrides: spec.check_overrides,
             environment: environment(id, &own.record, spec, &self.config.header),
             default_variables: default_variables(&own.record, spec),
             ports: own.record.ports.clone(),

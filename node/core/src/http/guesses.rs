@@ -14,8 +14,6 @@ use crate::docker::EXPOSE_LABEL;
 use crate::text::listed;
 use crate::view::View;
 
-/// The label that marks a service's `expose` as the guess of a deploy.
-pub const GUESS_LABEL: &str = "dunlin-guessed-port";
 /// Ports of databases, brokers, metrics and other side services that lie between the usual ports of web servers.
 const NOT_HTTP: [u16; 15] = [3306, 3389, 4222, 5050, 5222, 5432, 5672, 5900, 6379, 6881, 8554, 8883, 9090, 9100, 9418];
 
@@ -42,7 +40,7 @@ pub(crate) fn record(view: &View, stack: &StackName, services: &mut BTreeMap<Ser
         let of_image: Vec<u16> = reported.into_iter().flat_map(|ports| &ports.of_image).copied().collect();
         if let Some(port) = guess(spec, deployed.map(|(_, service)| &service.spec), &of_image) {
             spec.labels.insert(EXPOSE_LABEL.to_string(), format!("{port}/tcp"));
-            spec.labels.insert(GUESS_LABEL.to_string(), "true".to_string());
+            spec.has_guessed_port = true;
         }
     }
 }
@@ -53,7 +51,7 @@ fn guess(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, of_image: &[u16]) -
     if routes.is_empty() || spec.workload.image().is_none() {
         return None;
     }
-    let earlier = deployed.filter(|it| it.labels.contains_key(GUESS_LABEL)).and_then(|it| list_exposed(it).pop());
+    let earlier = deployed.filter(|it| it.has_guessed_port).and_then(|it| list_exposed(it).pop());
     if spec.labels.contains_key(EXPOSE_LABEL) {
         // An export states the guess as `expose`, and its deploy must change nothing.
         return earlier.filter(|port| spec.labels.get(EXPOSE_LABEL) == Some(&format!("{port}/tcp")));
@@ -97,7 +95,7 @@ pub(crate) fn describe(view: &View, service: &ServiceKey, route: &Route, taken: 
     let current = view.services().get(service)?;
     let spec = &current.service.spec;
     let mut ports: BTreeSet<u16> = list_exposed(spec).into_iter().collect();
-    if ports.is_empty() || route.takes_lowest_port || spec.labels.contains_key(GUESS_LABEL) {
+    if ports.is_empty() || route.takes_lowest_port || spec.has_guessed_port {
         ports.extend(list_targets(spec, Protocol::Tcp));
         let mut replicas = view.of_service(service).filter(|(.., alloc)| alloc.revision == current.revision);
         ports.extend(

@@ -14,7 +14,7 @@
 
 mod bypasses;
 pub mod edits;
-pub mod guesses;
+pub(crate) mod guesses;
 pub mod needs;
 pub mod orders;
 pub(crate) mod routes;

@@ -12,8 +12,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot, StackName,
-    StartCondition,
+    AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, Slot, StackName, StartCondition,
 };
 use dunlin_placement::{self as placement, Candidate, WaitingReplica};
 
@@ -48,9 +47,8 @@ impl View {
     /// A rollback must not wait for services that the new version has broken. But the steps of `pre_start` that go back
     /// run again, and expect their order. A failed step holds nothing, because an old step may refuse newer data.
     fn holds_in_rollback(&self, service: &ServiceKey, dependency: &Dependency) -> bool {
-        let is_step = |key: &ServiceKey| {
-            self.services.get(key).is_some_and(|it| it.service.spec.labels.contains_key(ServiceSpec::STEP_LABEL))
-        };
+        let is_step =
+            |key: &ServiceKey| self.services.get(key).is_some_and(|it| it.service.spec.pre_start_for.is_some());
         let first = ServiceKey { stack: service.stack.clone(), service: dependency.service.clone() };
         if dependency.until == StartCondition::Finished && self.tally(&first).failed > 0 {
             return false;

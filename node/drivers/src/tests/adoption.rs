@@ -253,6 +253,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         }),
         names: Default::default(),
         labels: BTreeMap::new(),
+        check_overrides: None,
         environment: BTreeMap::new(),
         ports: Vec::new(),
         address: Ipv4Addr::LOCALHOST.into(),

@@ -224,6 +224,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         host_ips: Default::default(),
         names: Default::default(),
         labels: BTreeMap::new(),
+        check_overrides: None,
         replica: ReplicaKey {
             service: ServiceKey { stack: StackName::new("test").unwrap(), service: ServiceName::new("web").unwrap() },
             slot: Slot::Number(1),

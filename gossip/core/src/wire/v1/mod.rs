@@ -13,6 +13,7 @@ mod allocation;
 mod backup;
 mod data;
 mod extension;
+mod labels;
 mod node;
 mod record;
 mod service;

@@ -1,11 +1,11 @@
 //! The layout of a service's specification. The field names below are those of its JSON.
 
 use alloc::borrow::Cow;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
+use super::labels::Labels;
 use super::record::record;
 use super::tail::{Behind, Tail};
 use crate::model::{
@@ -37,7 +37,11 @@ record!(ServiceSpec {
         firm_memory: placing.0.tolerance.0.demand.0.firm_memory,
         port_ranges: placing.0.tolerance.0.demand.0.ranges.into_owned(),
         local_ports: placing.0.tolerance.0.demand.0.local.into_owned(),
-        labels: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.into_owned(),
+        labels: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.own.into_owned(),
+        check_overrides: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.check_overrides,
+        has_guessed_port: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.has_guessed_port,
+        port_variable: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.port_variable,
+        pre_start_for: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.pre_start_for,
         naming: later.0.naming,
         depends_on: later.0.starting.0.after.into_owned(),
         restarted_ms: later.0.starting.0.anew,
@@ -101,7 +105,7 @@ struct Standing<'a> {
 struct Besides<'a> {
     stays: bool,
     #[serde(default)]
-    labels: Tail<Cow<'a, BTreeMap<String, String>>>,
+    labels: Tail<Labels<'a>>,
 }
 
 impl<'a> PlacingTail<'a> {
@@ -118,7 +122,7 @@ impl<'a> PlacingTail<'a> {
             preemptible,
             stays,
         } = &spec.placing;
-        let besides = Tail(Besides { stays: *stays, labels: Tail(Cow::Borrowed(&spec.labels)) });
+        let besides = Tail(Besides { stays: *stays, labels: Tail(Labels::of(spec)) });
         let demand = Tail(Demand {
             pids_limit: spec.pids_limit,
             firm_cpu: spec.firm_cpu,

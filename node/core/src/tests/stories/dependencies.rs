@@ -256,7 +256,7 @@ fn rollback_of_a_stack_starts_a_service_once_its_step_has_ended() {
         let mut cluster = Cluster::prepared(3, |_, host| host.header.can_forward_ports = true);
         for version in ["1", "2"] {
             let mut services = shop(version);
-            services[1].1.spec.labels.insert(ServiceSpec::STEP_LABEL.into(), version.into());
+            services[1].1.spec.pre_start_for = version.parse().ok().map(dunlin_gossip::model::RevisionId);
             written(&cluster.deploy(0, &services));
             cluster.until("the step runs", 10, is_migrating);
             end_migration(&mut cluster, Exit::Code(0));

@@ -227,3 +227,15 @@ fn global_replicas_are_named_after_their_nodes() {
     let replicas: Vec<&str> = rows.iter().map(|row| row.replica.as_str()).collect();
     assert_eq!(replicas, ["shop/agent.n0", "shop/agent.n1"]);
 }
+
+#[test]
+fn setting_that_is_stored_as_a_label_is_no_name() {
+    let mut web = service(1);
+    web.spec.labels.insert("version".into(), "1".into());
+    web.spec.pre_start_for = Some(dunlin_gossip::model::RevisionId(0xab));
+    let mut cluster = Cluster::new(1);
+    cluster.deploy(0, &[("web", web)]);
+    let count = |f: &Cluster, name: &str| f.resolves(name, QueryType::A).map_or(0, |found| found.len());
+    cluster.until("it is found by its label", 5, |f| count(f, "1.version.web.shop") == 1);
+    assert_eq!(count(&cluster, "00000000000000ab.pre-start-for.web.shop"), 0);
+}

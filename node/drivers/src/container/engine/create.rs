@@ -111,7 +111,7 @@ impl Engine {
                 compose_labels(&spec.replica.service).into_iter().chain(spec.labels.clone()).chain(labels).collect(),
             ),
             exposed_ports: Some(super::bindings::exposed_ports(spec).into_iter().collect()),
-            healthcheck: facts::override_check(&spec.labels),
+            healthcheck: spec.check_overrides.map(facts::override_check),
             stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
             // The engine stops containers by itself when it shuts down.
             stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),

@@ -1,6 +1,5 @@
 //! Finds the [`ContainerFacts`]: the health check that a container's image brings, and whether its data is empty.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -8,9 +7,8 @@ use std::{fs, io};
 use bollard::errors::Error;
 use bollard::models::{ContainerConfig, HealthConfig, ImageConfig, MountPoint};
 use dunlin_core::contract::{ContainerFacts, ImageCheck, StartFailure, StartSpec};
-use dunlin_core::images::check::CheckOverrides;
 use dunlin_core::view::mounts::is_cache;
-use dunlin_gossip::model::{HealthCheck, Image, Probe};
+use dunlin_gossip::model::{CheckOverrides, HealthCheck, Image, Probe};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -162,17 +160,17 @@ fn read_check(config: ContainerConfig) -> Option<ImageCheck> {
 }
 
 /// The file's settings for the image's check. The engine merges them with the image's.
-pub(super) fn override_check(labels: &BTreeMap<String, String>) -> Option<HealthConfig> {
-    let CheckOverrides { disable, interval_ms, timeout_ms, retries, start_period_ms } = CheckOverrides::read(labels)?;
+pub(super) fn override_check(overrides: CheckOverrides) -> HealthConfig {
+    let CheckOverrides { disable, interval_ms, timeout_ms, retries, start_period_ms } = overrides;
     let nanos = |ms: u64| Some(i64::try_from(ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX));
-    Some(HealthConfig {
+    HealthConfig {
         test: disable.then(|| vec!["NONE".to_owned()]),
         interval: nanos(interval_ms),
         timeout: nanos(timeout_ms),
         retries: Some(retries.into()),
         start_period: nanos(start_period_ms),
         start_interval: None,
-    })
+    }
 }
 
 #[cfg(test)]

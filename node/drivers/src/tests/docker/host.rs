@@ -163,6 +163,7 @@ impl Host {
             host_ips: Default::default(),
             names: Default::default(),
             labels: BTreeMap::new(),
+            check_overrides: None,
             replica: ReplicaKey {
                 service: ServiceKey { stack: StackName::new("t").unwrap(), service: ServiceName::new("web").unwrap() },
                 slot: Slot::Number(1),
