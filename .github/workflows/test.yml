@@ -34,6 +34,8 @@ jobs:
 
       - run: cargo fmt --all --check
 
+      - run: .ci/lint
+
       - run: cargo clippy --workspace --all-targets --locked -- -D warnings
 
       - run: cargo test --locked --package=dunlin-{gossip,names,network,routes,placement,core,compose,docker,sim}
