@@ -440,6 +440,7 @@ fn read(container: &ContainerSummary) -> Option<ContainerInfo> {
             Some(ContainerSummaryStateEnum::CREATED) => State::Created,
             Some(
                 ContainerSummaryStateEnum::EXITED
+                | ContainerSummaryStateEnum::STOPPED
                 | ContainerSummaryStateEnum::DEAD
                 | ContainerSummaryStateEnum::REMOVING,
             ) => State::Exited,

@@ -17,7 +17,6 @@ use dunlin_gossip::model::FaultKind;
 use dunlin_gossip::time::Wall;
 use dunlin_host::clock;
 use hyper::Method;
-use hyper::header::HeaderValue;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -25,7 +24,6 @@ use super::Engine;
 use crate::Drivers;
 use crate::container::calls::{call, status, text};
 
-const HEADER: &str = "x-registry-auth";
 /// How long a failed lookup waits for the verification. With the lookup's own time, it must fit into a deploy's 10 s.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Lookups within this time of a refusal do not try the login again. They belong to the same deploy.
@@ -77,9 +75,9 @@ fn is_for(entry: &Entry, image: &str) -> bool {
 }
 
 impl Logins {
-    /// The credentials for an image's registry, if there are any, and a client that can send them.
-    pub(super) fn authorize(&self, docker: Docker, image: &str) -> (Docker, Option<DockerCredentials>) {
-        (with_url_safe_credentials(docker), self.find(image).as_ref().map(credentials))
+    /// The credentials for an image's registry, if there are any.
+    pub(super) fn find_credentials(&self, image: &str) -> Option<DockerCredentials> {
+        self.find(image).as_ref().map(credentials)
     }
 
     /// The login for an image's registry, unless that rejects it.
@@ -212,20 +210,6 @@ fn credentials(login: &Login) -> DockerCredentials {
     }
     let username = Some(login.username.clone());
     DockerCredentials { username, password: secret, serveraddress, ..DockerCredentials::default() }
-}
-
-/// Re-encodes credentials in URL-safe Base64. Engines drop the library's standard Base64 of a password with `?` or `~`.
-fn with_url_safe_credentials(docker: Docker) -> Docker {
-    docker.with_request_modifier(|mut request| {
-        if let Some(value) = request.headers_mut().get_mut(HEADER)
-            && let Ok(text) = value.to_str()
-            && let Ok(converted) = HeaderValue::from_str(&text.replace('+', "-").replace('/', "_"))
-        {
-            *value = converted;
-            value.set_sensitive(true);
-        }
-        request
-    })
 }
 
 impl Drivers {

@@ -133,7 +133,7 @@ impl Engine {
 
     async fn ask_through_engine(&self, image: &str) -> Result<Found, LookupError> {
         let docker = self.client().map_err(|_| LookupError::Unreachable("no container engine answers".to_owned()))?;
-        let (docker, credentials) = self.logins.authorize(docker, image);
+        let credentials = self.logins.find_credentials(image);
         let descriptor = docker.inspect_registry_image(image, credentials).await.map_err(from_engine)?.descriptor;
         Found::new(descriptor.digest.as_deref(), descriptor.media_type.as_deref())
     }

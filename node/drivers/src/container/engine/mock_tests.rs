@@ -439,6 +439,41 @@ async fn start_with_images(dir: &TempDir, answer: impl Fn(&str) -> (u16, Value) 
     (drivers, log)
 }
 
+/// Engines ignore credentials in standard Base64, which has a `/` or `+` for this password.
+#[tokio::test]
+async fn engine_gets_credentials_in_url_safe_base64() {
+    let dir = tempfile::tempdir().unwrap();
+    let answer = |request: &str| match request.lines().find_map(|line| line.strip_prefix("x-registry-auth: ")) {
+        Some(sent) if !sent.contains('_') || !sent.contains('-') => (401, json!({"message": sent})),
+        _ => (200, json!({})),
+    };
+    let (drivers, log) = start_with_images(&dir, answer).await;
+    drivers.set_logins(vec![Login { password: "???~~~".to_owned(), ..login("registry.test") }]);
+    drivers.shared.engine.pull("registry.test/web:1", true).await.unwrap();
+    assert_eq!(count(&log, "POST", "/images/create"), 1);
+}
+
+/// The client library knows `stopped`, but not `initialized`.
+#[tokio::test]
+async fn states_of_podman_count_as_the_nearest_of_docker() {
+    for (name, state) in [("stopped", State::Exited), ("stopping", State::Running), ("initialized", State::Created)] {
+        let container = json!({"Id": "0f", "State": name, "Labels": {"dunlin.alloc": AllocId(1).to_string(), "dunlin.attempt": "1"}});
+        let answer = move |request: &str| {
+            let body = if request.contains("/containers/json") { json!([container]) } else { Value::Null };
+            (200, "api-version: 1.44\r\n".to_owned(), body)
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        serve(move || Ok(listener.accept()?.0), answer);
+        let (drivers, _events) = start(dir.path(), format!("unix://{}", socket.display())).await;
+        let engine = &drivers.shared.engine;
+        assert!(engine.ping(CALL_TIMEOUT).await);
+        let listed = engine.list_labelled(&engine.client().unwrap(), Vec::new()).await.unwrap();
+        assert_eq!(read(&listed[0]).unwrap().state, state, "{name}");
+    }
+}
+
 #[tokio::test]
 async fn pull_that_finds_a_lost_blob_prunes_no_image_and_succeeds() {
     let dir = tempfile::tempdir().unwrap();

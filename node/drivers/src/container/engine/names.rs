@@ -94,7 +94,10 @@ impl Engine {
         let has_name = container.name?.trim_start_matches('/') == name;
         let labels = container.config?.labels?;
         let is_own = self.own_labels().iter().all(|(label, value)| labels.get(label) == Some(value));
-        let has_exited = container.state?.status == Some(ContainerStateStatusEnum::EXITED);
+        let has_exited = matches!(
+            container.state?.status,
+            Some(ContainerStateStatusEnum::EXITED | ContainerStateStatusEnum::STOPPED)
+        );
         let replica = labels.get(&format!("{LABEL}replica"))?.clone();
         (has_name && is_own).then_some(NameHolder { id: container.id?, replica, has_exited })
     }

@@ -175,7 +175,8 @@ impl Engine {
         image: &str,
         from_cache: BoxFuture<'static, bool>,
     ) -> Result<(), String> {
-        let (client, credentials) = self.logins.authorize(docker.clone(), image);
+        let client = docker.clone();
+        let credentials = self.logins.find_credentials(image);
         let name = with_default_tag(image);
         let queue = Arc::clone(&self.pulls.queue);
         let source = name.clone();

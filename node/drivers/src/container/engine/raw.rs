@@ -1,6 +1,6 @@
 //! Calls that the client library cannot always make, with plain JSON as the fallback.
 //!
-//! - Podman has the states `stopped`, `initialized` and others, which make the library reject the whole answer. The
+//! - Podman has the states `initialized`, `configured` and others, which make the library reject the whole answer. The
 //!   answer is then fetched again, and the state is replaced by Docker's nearest.
 //! - The library has no call that checks a registry login.
 //! - Engines before Docker 25 read a MAC address from a field that the library no longer has.
