@@ -123,9 +123,11 @@ impl Zone {
             [proto, stack] if protocol(proto).is_some_and(|proto| self.stacks.may_have_protocol(stack, proto)) => {
                 Found::Empty
             }
-            [service, proto, stack] if service.starts_with('_') && protocol(proto).is_some() => {
-                let named = service.get(1..).and_then(|service| self.service(service, stack));
-                let (Some(held), Some(proto)) = (named, protocol(proto)) else { return Found::Nothing };
+            [service, proto, stack]
+                if let Some(service) = service.strip_prefix('_')
+                    && let Some(proto) = protocol(proto) =>
+            {
+                let Some(held) = self.service(service, stack) else { return Found::Nothing };
                 if !may_have_protocol(held.instances(), proto) {
                     return Found::Nothing;
                 }

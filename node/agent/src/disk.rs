@@ -134,10 +134,12 @@ impl DiskError {
                 remedy: "stop that process, or choose another --data-dir",
             },
             // redb reports a newer format as corruption, and a flipped bit in the format number as an older format.
-            other => match header::file_format(&path) {
-                Some(found) if found != header::READABLE => Self::OtherFileFormat { path, found },
-                Some(_) | None => Self::Damaged { path, detail: other.to_string() },
-            },
+            _ if let Some(found) = header::file_format(&path)
+                && found != header::READABLE =>
+            {
+                Self::OtherFileFormat { path, found }
+            }
+            other => Self::Damaged { path, detail: other.to_string() },
         }
     }
 }

@@ -205,7 +205,7 @@ fn skews(value: &Value<'_>, log: &mut Log<'_>) -> Vec<Skew> {
     }
     let mut skews = Vec::new();
     for member in members.into_iter().take(MAX_RULES) {
-        let name = member.name.strip_prefix("node.labels.").unwrap_or(member.name);
+        let name = member.name.trim_prefix("node.labels.");
         if !is_label(name) {
             member.value.error(
                 log,

@@ -100,15 +100,6 @@ pub(super) enum Link {
     Local(UnixStream),
 }
 
-/// Shuts a socket down when it is dropped.
-struct Hangup(UnixStream);
-
-impl Drop for Hangup {
-    fn drop(&mut self) {
-        let _is_closed = self.0.shutdown(Shutdown::Both);
-    }
-}
-
 impl Link {
     pub(super) fn pair() -> io::Result<(Self, Self)> {
         UnixStream::pair().map(|(near, far)| (Self::Local(near), Self::Local(far)))
@@ -125,7 +116,9 @@ impl Link {
             Self::Local(socket) => {
                 let clone = || socket.try_clone().map_err(|error| MoveFailure::Transient(error.to_string()));
                 let channel = Channel::new(clone()?, clone()?);
-                let _hangup = Hangup(socket);
+                let _hangup = std::mem::DropGuard::new(socket, |socket| {
+                    let _is_closed = socket.shutdown(Shutdown::Both);
+                });
                 on_thread(move || work(channel)).await
             }
         }
