@@ -474,7 +474,7 @@ mod tests {
         assert!(report.html.contains("Placements"));
 
         let document: serde_json::Value = serde_json::from_str(&report.json).map_err(|e| e.to_string())?;
-        for text in [report.html, view(&document, false, |bytes| bytes.to_string())] {
+        for text in [report.html, view(&document, false)] {
             assert!(text.contains("was interrupted at 25.250 s"), "{text}");
             assert!(!text.contains("promise was kept"), "{text}");
         }

@@ -1,22 +1,20 @@
 //! Cheap queries that go straight to an agent's socket, its DNS server or a workload, without starting a process.
 
-use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind, Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use dunlin_dns::BlockingClient;
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::{RData, Record, RecordType};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
 
 /// The timeout of one query.
 const TIMEOUT: Duration = Duration::from_secs(1);
-const A: u16 = 1;
-const SRV: u16 = 33;
-const NO_ERROR: u8 = 0;
-const NO_NAME: u8 = 3;
 
 /// Fetches a JSON document from an agent's API.
 ///
@@ -87,7 +85,7 @@ pub fn addresses(server: SocketAddr, service: &str) -> std::io::Result<Vec<Ipv4A
 /// # Errors
 /// The server sends no usable answer.
 pub fn addresses_within(server: SocketAddr, service: &str, within: Duration) -> std::io::Result<Vec<Ipv4Addr>> {
-    Ok(query(server, service, A, within)?.addresses.into_iter().map(|(_, address)| address).collect())
+    Ok(query(server, service, RecordType::A, within)?.answers.iter().filter_map(read_address).collect())
 }
 
 /// Resolves a service of the stack `shop` to its instances: SRV ports with addresses from the additional section.
@@ -95,83 +93,24 @@ pub fn addresses_within(server: SocketAddr, service: &str, within: Duration) -> 
 /// # Errors
 /// The server sends no usable answer.
 pub fn instances(server: SocketAddr, service: &str) -> std::io::Result<Vec<SocketAddr>> {
-    let found = query(server, service, SRV, TIMEOUT / 2)?;
-    let address: BTreeMap<String, Ipv4Addr> = found.addresses.into_iter().collect();
-    let instance = |(target, port): (String, u16)| Some(SocketAddr::from((*address.get(&target)?, port)));
-    Ok(found.services.into_iter().filter_map(instance).collect())
+    let answer = query(server, service, RecordType::SRV, TIMEOUT / 2)?;
+    let instance = |record: &Record| {
+        let RData::SRV(srv) = &record.data else { return None };
+        let address = answer.additionals.iter().filter(|it| it.name == srv.target).find_map(read_address)?;
+        Some(SocketAddr::from((address, srv.port)))
+    };
+    Ok(answer.answers.iter().filter_map(instance).collect())
 }
 
-#[derive(Default)]
-struct Found {
-    addresses: Vec<(String, Ipv4Addr)>,
-    services: Vec<(String, u16)>,
+fn read_address(record: &Record) -> Option<Ipv4Addr> {
+    if let RData::A(address) = &record.data { Some(address.0) } else { None }
 }
 
-fn query(server: SocketAddr, service: &str, kind: u16, within: Duration) -> std::io::Result<Found> {
-    let mut query = vec![1, 2, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in [service, "shop", "dunlin", "internal"] {
-        query.push(u8::try_from(label.len()).unwrap_or(0));
-        query.extend_from_slice(label.as_bytes());
-    }
-    query.push(0);
-    query.extend_from_slice(&kind.to_be_bytes());
-    query.extend_from_slice(&[0, 1]);
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.set_read_timeout(Some(within))?;
-    // A connected socket reports a refusal at once.
-    socket.connect(server)?;
-    socket.send(&query)?;
-    let mut buffer = [0; 4_096];
-    let n = socket.recv(&mut buffer)?;
-    parse(buffer.get(..n).unwrap_or_default()).ok_or_else(|| ErrorKind::InvalidData.into())
-}
-
-fn parse(reply: &[u8]) -> Option<Found> {
+fn query(server: SocketAddr, service: &str, kind: RecordType, timeout: Duration) -> std::io::Result<Message> {
+    let answer = BlockingClient { server, timeout }.ask_over_udp(&format!("{service}.shop.dunlin.internal"), kind)?;
     // An error code gives a client no more information than a missing answer.
-    if !matches!(reply.get(3)? & 0x0f, NO_ERROR | NO_NAME) {
-        return None;
+    match answer.response_code {
+        ResponseCode::NoError | ResponseCode::NXDomain => Ok(answer),
+        _ => Err(ErrorKind::InvalidData.into()),
     }
-    let word = |at: usize| Some(u16::from_be_bytes([*reply.get(at)?, *reply.get(at + 1)?]));
-    let records = word(6)? + word(8)? + word(10)?;
-    let (_, mut at) = name(reply, 12)?;
-    at += 4;
-    let mut found = Found::default();
-    for _ in 0..records {
-        let (owner, head) = name(reply, at)?;
-        let kind = word(head)?;
-        let length = usize::from(word(head + 8)?);
-        let data = head + 10;
-        match kind {
-            A => {
-                let octets: [u8; 4] = reply.get(data..data + 4)?.try_into().ok()?;
-                found.addresses.push((owner, Ipv4Addr::from(octets)));
-            }
-            SRV => found.services.push((name(reply, data + 6)?.0, word(data + 4)?)),
-            _ => {}
-        }
-        at = data + length;
-    }
-    Some(found)
-}
-
-/// Reads a name and returns it with the offset that follows it. Follows pointers (RFC 1035 section 4.1.4).
-fn name(reply: &[u8], mut at: usize) -> Option<(String, usize)> {
-    let mut text = String::new();
-    let mut after = None;
-    for _ in 0..128 {
-        let length = *reply.get(at)?;
-        if length == 0 {
-            return Some((text, after.unwrap_or(at + 1)));
-        }
-        if length & 0xc0 == 0xc0 {
-            after = after.or(Some(at + 2));
-            at = usize::from(u16::from_be_bytes([length & 0x3f, *reply.get(at + 1)?]));
-            continue;
-        }
-        let label = reply.get(at + 1..at + 1 + usize::from(length))?;
-        text.push_str(&String::from_utf8_lossy(label).to_lowercase());
-        text.push('.');
-        at += 1 + usize::from(length);
-    }
-    None
 }

@@ -5,6 +5,7 @@
 //! `forward` sends names outside the zone to upstream resolvers. This crate does not decide what a name resolves to.
 //! [`dunlin_names::MemberNames`] decides that for members of the service network, and the zone for all other clients.
 
+mod blocking;
 mod cache;
 mod clients;
 mod cookie;
@@ -28,10 +29,10 @@ mod tcp;
 mod times;
 mod udp;
 
+pub use blocking::{BlockingClient, parse_name};
 pub use clients::{ClientEntry, ClientUpstreams, ExpectedClient};
-pub use limits::Network;
 pub use listen::{DnsConfig, DnsError, DnsServer, covers};
-pub use lookup::{Lookup, LookupType, look_up};
+pub use lookup::{Lookup, LookupType, format_name, look_up, look_up_at_node};
 pub use public::PublicZone;
 pub use resolver::{FORWARDED_DSCP, SocketSource, Transport, Upstream};
 pub use store::SocketStore;

@@ -6,14 +6,13 @@
 //! host is never rate limited. Answers of the public zone exceed their queries, so strangers have a far lower rate.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use dunlin_gossip::hash::hash64_with;
 use dunlin_gossip::time::millis;
+use ipnet::IpNet;
 use parking_lot::Mutex;
 
 /// Buckets per thread. A secret hash seed decides which clients share one.
@@ -23,75 +22,11 @@ const BURST_SECONDS: u64 = 1;
 /// UDP answers per second that one network of strangers gets at one address, from all its threads together.
 const STRANGER_RATE: u32 = 50;
 
-/// An IP network such as `10.0.0.0/8`. Without a prefix length it is a single address.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Network {
-    address: IpAddr,
-    length: u8,
-}
-
-impl Network {
-    /// Returns `None` if the prefix `length` is longer than the address.
-    #[must_use]
-    pub fn new(address: IpAddr, length: u8) -> Option<Self> {
-        (length <= Self::only(address).length).then_some(Self { address, length })
-    }
-
-    /// The non-public networks: loopback, private (RFC 1918, RFC 6598, RFC 4193) and link-local.
-    #[must_use]
-    pub fn private() -> Vec<Self> {
-        let texts = [
-            "127.0.0.0/8",
-            "10.0.0.0/8",
-            "172.16.0.0/12",
-            "192.168.0.0/16",
-            "169.254.0.0/16",
-            "100.64.0.0/10",
-            "::1",
-            "fc00::/7",
-            "fe80::/10",
-        ];
-        texts.iter().filter_map(|text| text.parse().ok()).collect()
-    }
-
-    /// The network that holds only `address`.
-    #[must_use]
-    pub const fn only(address: IpAddr) -> Self {
-        Self { address, length: if address.is_ipv4() { 32 } else { 128 } }
-    }
-
-    /// True if the network contains `address`.
-    #[must_use]
-    pub fn contains(&self, address: IpAddr) -> bool {
-        match (self.address, address) {
-            (IpAddr::V4(net), IpAddr::V4(at)) => {
-                let differ = net.to_bits() ^ at.to_bits();
-                differ.leading_zeros() >= u32::from(self.length)
-            }
-            (IpAddr::V6(net), IpAddr::V6(at)) => {
-                (net.to_bits() ^ at.to_bits()).leading_zeros() >= u32::from(self.length)
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
-    }
-}
-
-impl FromStr for Network {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = || format!("{text} is not a network: expected ADDRESS or ADDRESS/LENGTH, such as 192.0.2.0/24");
-        let (address, length) = text.split_once('/').map_or((text, None), |(address, length)| (address, Some(length)));
-        let only = Self::only(address.parse().map_err(|_| wrong())?);
-        let length = length.map_or(Ok(only.length), |length| length.parse().map_err(|_| wrong()))?;
-        Self::new(only.address, length).ok_or_else(wrong)
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.length)
-    }
+/// The non-public networks: loopback, private (RFC 1918, RFC 6598, RFC 4193) and link-local.
+pub(crate) fn private_networks() -> Vec<IpNet> {
+    let ipv4 = ["127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "169.254.0.0/16", "100.64.0.0/10"];
+    let ipv6 = ["::1/128", "fc00::/7", "fe80::/10"];
+    ipv4.iter().chain(&ipv6).map(|text| text.parse().expect("a network")).collect()
 }
 
 /// The key for per-client limits: an IPv4 address, or an IPv6 /64, which is what one customer gets.
@@ -242,19 +177,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-
-    #[test]
-    fn network_contains_addresses_with_its_prefix() {
-        let holds = |net: &str, at: &str| net.parse::<Network>().unwrap().contains(at.parse().unwrap());
-        assert!(holds("10.0.0.0/8", "10.255.0.1") && !holds("10.0.0.0/8", "11.0.0.1"));
-        assert!(holds("0.0.0.0/0", "203.0.113.9") && !holds("0.0.0.0/0", "::1"));
-        assert!(holds("2001:db8::/32", "2001:db8:ffff::1") && !holds("2001:db8::/33", "2001:db8:ffff::1"));
-        assert!(holds("192.0.2.1", "192.0.2.1") && !holds("192.0.2.1", "192.0.2.2"));
-        for wrong in ["", "10.0.0.0/33", "10.0.0/8", "::/129", "host/8", "10.0.0.0/"] {
-            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
-        }
-        assert_eq!(Network::private().len(), 9);
-    }
 
     #[test]
     fn ipv6_prefix_counts_as_one_client_for_permits() {

@@ -12,6 +12,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DnsPolicy, is_public};
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, MemberNames, NameChange, Zone};
+use ipnet::IpNet;
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use socket2::{SockRef, Type};
@@ -22,7 +23,7 @@ use tokio::task::JoinHandle;
 use crate::clients::{ClientUpstreams, Clients};
 use crate::cookie::Cookies;
 use crate::forward::Forwarder;
-use crate::limits::{Buckets, ConcurrencyLimit, Network, StrangerBuckets};
+use crate::limits::{Buckets, ConcurrencyLimit, StrangerBuckets, private_networks};
 use crate::network::ServiceNetwork;
 use crate::public::PublicZone;
 use crate::recent::Recent;
@@ -68,7 +69,7 @@ pub struct DnsConfig {
     /// Keeps the sockets open for the next server.
     pub store: Option<Arc<SocketStore>>,
     /// The networks that may query, in addition to the cluster's nodes. All other clients get REFUSED.
-    pub allow: Vec<Network>,
+    pub allow: Vec<IpNet>,
     /// This host's addresses. They may always query and are not rate limited.
     pub own: BTreeSet<IpAddr>,
     /// Datagrams per second that one client may send to one thread, or `None` for no limit.
@@ -97,7 +98,7 @@ impl DnsConfig {
             pool_listener: None,
             workload_port: PORT,
             store: None,
-            allow: Network::private(),
+            allow: private_networks(),
             own: BTreeSet::new(),
             rate: None,
             forward: Vec::new(),
@@ -502,7 +503,7 @@ pub(crate) fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
         hold_until: Instant::now() + config.hold,
         pool_listener: config.pool_listener,
         negatives_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },
-        allow: config.allow.iter().copied().chain(config.own.iter().copied().map(Network::only)).collect(),
+        allow: config.allow.iter().copied().chain(config.own.iter().copied().map(IpNet::from)).collect(),
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
         forwarder: forwarding,
         clients: Clients::new(Arc::clone(&config.clients), config.seed.split("dns-clients"), Arc::clone(&tally)),

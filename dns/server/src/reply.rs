@@ -17,6 +17,7 @@ use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::rdata::opt::{EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -25,7 +26,7 @@ use crate::clients::Clients;
 use crate::cookie::{CookieStatus, Cookies};
 use crate::decode::{decode, opt_at};
 use crate::forward::Forwarder;
-use crate::limits::{ConcurrencyLimit, Network};
+use crate::limits::ConcurrencyLimit;
 use crate::network::{Outcome, ServiceNetwork, TTL};
 use crate::public::PublicZone;
 use crate::recent::Recent;
@@ -52,7 +53,7 @@ pub(crate) struct Shared {
     pub(crate) hold_until: Instant,
     /// The address at which only containers of the service network ask.
     pub(crate) pool_listener: Option<IpAddr>,
-    pub(crate) allow: Vec<Network>,
+    pub(crate) allow: Vec<IpNet>,
     pub(crate) cookies: Cookies,
     pub(crate) forwarder: OnceLock<Arc<Forwarder>>,
     pub(crate) clients: Clients,
@@ -75,7 +76,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// True if the client is in an allowed network, is a cluster node, or is in the service network's pools.
     pub(crate) fn allows(&self, client: IpAddr) -> bool {
-        self.allow.iter().any(|network| network.contains(client)) && !self.is_untrusted_router(client)
+        self.allow.iter().any(|network| network.contains(&client)) && !self.is_untrusted_router(client)
             || self.zone.load().has_node_at(client)
             || self.network.load().as_ref().is_some_and(|network| network.contains(client))
     }

@@ -107,6 +107,8 @@ pub(crate) struct Resolver {
     sockets: Option<Arc<dyn SocketSource>>,
     /// True for another node's server, to which queries are relayed.
     is_node: bool,
+    /// True if queries carry [`FORWARDED_DSCP`].
+    is_forwarding: bool,
     start: Instant,
     /// Failures since the last answer.
     failures: AtomicU32,
@@ -124,6 +126,7 @@ impl Resolver {
             address,
             sockets,
             is_node: false,
+            is_forwarding: true,
             start: Instant::now(),
             failures: AtomicU32::new(0),
             backoff_until: AtomicU64::new(0),
@@ -134,7 +137,12 @@ impl Resolver {
 
     /// The client for relayed queries to another node's server.
     pub(crate) fn of_node(address: SocketAddr) -> Self {
-        Self { is_node: true, ..Self::new(address, None) }
+        Self { is_node: true, ..Self::unlabelled(address) }
+    }
+
+    /// A client whose queries reach a node's own server, even if a service publishes port 53 there.
+    pub(crate) fn unlabelled(address: SocketAddr) -> Self {
+        Self { is_forwarding: false, ..Self::new(address, None) }
     }
 
     /// Sends a query with EDNS, and keeps no record of a failure.
@@ -205,7 +213,7 @@ impl Resolver {
         // The two low bits of the field belong to ECN.
         let class = u32::from(FORWARDED_DSCP) << 2;
         let _optional = match self.address.ip() {
-            address if self.is_node || is_public(address) => Ok(()),
+            address if !self.is_forwarding || is_public(address) => Ok(()),
             IpAddr::V4(_) => socket.set_tos_v4(class),
             IpAddr::V6(_) => socket.set_tclass_v6(class),
         };

@@ -6,6 +6,7 @@ use alloc::string::String;
 use core::cmp::Ordering;
 use core::fmt;
 
+use hex::FromHex as _;
 use serde::{Deserialize, Serialize};
 
 use crate::canary::{Bug, planted};
@@ -49,13 +50,13 @@ impl NodeId {
     /// Parses 32 hexadecimal digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        parse_hex16(text).map(Self)
+        <[u8; 16]>::from_hex(text).ok().map(Self)
     }
 }
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(f, &self.0)
+        f.write_str(&hex(&self.0))
     }
 }
 
@@ -73,13 +74,13 @@ impl ClusterId {
     /// Parses 32 hexadecimal digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        parse_hex16(text).map(Self)
+        <[u8; 16]>::from_hex(text).ok().map(Self)
     }
 }
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(f, &self.0)
+        f.write_str(&hex(&self.0))
     }
 }
 
@@ -142,29 +143,10 @@ pub struct Actor {
     pub generation: Generation,
 }
 
-fn write_hex(f: &mut fmt::Formatter<'_>, bytes: &[u8]) -> fmt::Result {
-    for byte in bytes {
-        write!(f, "{byte:02x}")?;
-    }
-    Ok(())
-}
-
 /// Lower-case hexadecimal of any bytes.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    use fmt::Write as _;
-    let mut out = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _infallible = write!(out, "{byte:02x}");
-    }
-    out
-}
-
-fn parse_hex16(text: &str) -> Option<[u8; 16]> {
-    if text.len() != 32 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return None;
-    }
-    u128::from_str_radix(text, 16).ok().map(u128::to_be_bytes)
+    hex::encode(bytes)
 }
 
 #[cfg(test)]

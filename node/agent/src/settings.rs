@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use dunlin_dns::{Network, Upstream};
+use dunlin_dns::Upstream;
 use dunlin_drivers::PublishOn;
 use dunlin_gossip::model::{ExtraCapacity, NodeName, Resources};
 use dunlin_host::gpus::Gpu;
+use ipnet::IpNet;
 
 use crate::network::NetworkSettings;
 
@@ -78,7 +79,7 @@ pub struct Settings {
     /// The DNS listen addresses. If empty: [`DNS`], plus port 53 of the node's address if that is available.
     pub dns: Vec<SocketAddr>,
     /// Networks that may query DNS, in addition to private networks, this host and the cluster's nodes.
-    pub dns_allow: Vec<Network>,
+    pub dns_allow: Vec<IpNet>,
     /// Queries per second that a client may send to one thread of the DNS server; none for no limit.
     pub dns_rate: Option<u32>,
     /// Upstream resolvers for other zones. If there are none, such queries are refused.

@@ -1,11 +1,13 @@
 //! Decodes the text files that people save: Compose files, variables, settings and passwords.
 //!
-//! They are UTF-8 or UTF-16. Latin-1 is never guessed: a wrong guess would silently change a password. No message
-//! quotes the content of the file.
+//! They are UTF-8, or UTF-16 with a byte order mark. Nothing is guessed: a wrong guess would silently change a
+//! password. No message quotes the content of the file.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
+
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
 
 /// Why a file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,8 +16,8 @@ pub enum EncodingError {
     NotUtf8(usize),
     /// This line of a UTF-16 file has half a character.
     BrokenUtf16(usize),
-    /// The file is UTF-32.
-    Utf32,
+    /// This line has a NUL character.
+    Nul(usize),
 }
 
 impl EncodingError {
@@ -25,7 +27,7 @@ impl EncodingError {
         match self {
             Self::NotUtf8(_) => "save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8",
             Self::BrokenUtf16(_) => "correct that line, and save the file as UTF-8",
-            Self::Utf32 => "save the file as UTF-8, or convert it with iconv -f UTF-32 -t UTF-8",
+            Self::Nul(_) => "save the file as UTF-8, or convert it, as with iconv -f UTF-16LE -t UTF-8",
         }
     }
 }
@@ -35,49 +37,41 @@ impl fmt::Display for EncodingError {
         match self {
             Self::NotUtf8(line) => write!(f, "line {line} is not UTF-8, probably Latin-1 or Windows-1252"),
             Self::BrokenUtf16(line) => write!(f, "line {line} is not valid UTF-16"),
-            Self::Utf32 => f.write_str("the file is UTF-32, but must be UTF-8"),
+            Self::Nul(line) => write!(f, "line {line} has a NUL, as in UTF-16 without a byte order mark, or in UTF-32"),
         }
     }
 }
 
 impl core::error::Error for EncodingError {}
 
-/// An encoding that uses more than one byte for every character.
-enum Wide {
-    /// Holds the function that reads a code unit in the file's byte order.
-    Utf16(fn([u8; 2]) -> u16),
-    Utf32,
-}
-
-/// Recognises a wide encoding by its byte order mark, or by the zero bytes of ASCII (YAML 1.2, section 5.2).
-fn detect(bytes: &[u8]) -> Option<Wide> {
-    match bytes {
-        [0, 0, 0xfe, 0xff, ..] | [0xff, 0xfe, 0, 0, ..] | [0, 0, 0, 1..=0x7f, ..] | [1..=0x7f, 0, 0, 0, ..] => {
-            Some(Wide::Utf32)
-        }
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, _, ..] => Some(Wide::Utf16(u16::from_be_bytes)),
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, _, 0, ..] => Some(Wide::Utf16(u16::from_le_bytes)),
-        _ => None,
-    }
-}
-
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark, which it removes. Line ends stay as they are.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark. Line ends stay as they are.
 ///
 /// # Errors
 /// The bytes are in another encoding.
 pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
-    let text = match detect(bytes) {
-        Some(Wide::Utf16(unit)) => decode_utf16(bytes, unit)?,
-        Some(Wide::Utf32) => return Err(EncodingError::Utf32),
-        None => decode_utf8(bytes)?,
-    };
-    Ok(text.trim_start_matches('\u{feff}').to_string())
+    let encoding = find_encoding(bytes);
+    // Two bytes of UTF-16 become three at most. The decoder wants room for one more character.
+    let mut text = String::with_capacity(2 * bytes.len() + 4);
+    let mut decoder = encoding.new_decoder_without_bom_handling();
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+
+    let line_after = |before: &str| before.matches('\n').count() + 1;
+    match result {
+        _ if let Some((before, _)) = text.split_once('\0') => Err(EncodingError::Nul(line_after(before))),
+        DecoderResult::InputEmpty => Ok(text.trim_start_matches('\u{feff}').to_string()),
+        _ if encoding == UTF_8 => Err(EncodingError::NotUtf8(line_after(&text))),
+        _ => Err(EncodingError::BrokenUtf16(line_after(&text))),
+    }
 }
 
 /// True for text in UTF-16. PowerShell saves a password so, and few programs in a container can read it.
 #[must_use]
 pub fn is_utf16(bytes: &[u8]) -> bool {
-    matches!(detect(bytes), Some(Wide::Utf16(unit)) if decode_utf16(bytes, unit).is_ok_and(|text| !text.contains('\0')))
+    find_encoding(bytes) != UTF_8 && decode_text(bytes).is_ok()
+}
+
+fn find_encoding(bytes: &[u8]) -> &'static Encoding {
+    Encoding::for_bom(bytes).map_or(UTF_8, |(encoding, _)| encoding)
 }
 
 /// Writes each byte as one character, so that a scalar of the YAML tree can carry a binary file.
@@ -88,23 +82,6 @@ pub(crate) fn pack_bytes(bytes: &[u8]) -> String {
 /// Returns the bytes that [`pack_bytes`] has written.
 pub(crate) fn unpack_bytes(text: &str) -> Vec<u8> {
     text.chars().map(|letter| letter as u8).collect()
-}
-
-fn decode_utf8(bytes: &[u8]) -> Result<String, EncodingError> {
-    String::from_utf8(Vec::from(bytes)).map_err(|error| {
-        let before = bytes.iter().take(error.utf8_error().valid_up_to());
-        EncodingError::NotUtf8(before.filter(|byte| **byte == b'\n').count() + 1)
-    })
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
-    let broken = |before: &str| EncodingError::BrokenUtf16(before.matches('\n').count() + 1);
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::new();
-    for letter in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        text.push(letter.map_err(|_| broken(&text))?);
-    }
-    if rest.is_empty() { Ok(text) } else { Err(broken(&text)) }
 }
 
 #[cfg(test)]
@@ -120,11 +97,27 @@ mod tests {
     }
 
     #[test]
-    fn text_in_utf8_or_utf16_decodes_with_and_without_mark() {
-        for text in [TEXT.to_string(), format!("\u{feff}{TEXT}")] {
-            for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
-                assert_eq!(decode_text(&bytes).as_deref(), Ok(TEXT), "{bytes:?}");
+    fn utf8_and_marked_utf16_decode() {
+        for text in [TEXT, "", "語", &"語".repeat(100)] {
+            let marked = format!("\u{feff}{text}");
+            let forms =
+                [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into(), text.into()];
+            for bytes in forms {
+                assert_eq!(decode_text(&bytes).as_deref(), Ok(text), "{bytes:?}");
             }
+        }
+    }
+
+    #[test]
+    fn utf16_without_mark_and_utf32_are_refused_for_their_nul() {
+        let utf32 = |bytes: fn(u32) -> [u8; 4]| "\u{feff}a".chars().flat_map(|c| bytes(c.into())).collect();
+        for bytes in [
+            utf16(TEXT, u16::to_le_bytes),
+            utf16(TEXT, u16::to_be_bytes),
+            utf32(u32::to_le_bytes),
+            utf32(u32::to_be_bytes),
+        ] {
+            assert_eq!(decode_text(&bytes), Err(EncodingError::Nul(1)), "{bytes:?}");
         }
     }
 
@@ -133,6 +126,6 @@ mod tests {
         assert_eq!(decode_text(b"a: 1\r\nb: 2\r\nc: Gr\xfc\xdfe\r\n"), Err(EncodingError::NotUtf8(3)));
         assert_eq!(decode_text(b"\xff\xfea\0\n\0b"), Err(EncodingError::BrokenUtf16(2)));
         assert_eq!(decode_text(b"\xff\xfea\0\n\0\0\xd8b\0"), Err(EncodingError::BrokenUtf16(2)));
-        assert_eq!(decode_text(b"\xff\xfe\0\0a\0\0\0"), Err(EncodingError::Utf32));
+        assert_eq!(decode_text(b"a: 1\nb: \0\n"), Err(EncodingError::Nul(2)));
     }
 }

@@ -3,6 +3,7 @@
 //! Every message and every row takes its names from here, so that one thing has one name. This module reads the view
 //! and imports nothing else of this crate.
 
+use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -12,6 +13,8 @@ use dunlin_gossip::model::{NodeName, ReplicaKey, Slot, TokenId};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{DesiredKind, RecordId};
 use jiff::Timestamp;
+pub use textwrap::Options as WrapOptions;
+use textwrap::WordSplitter;
 
 use crate::contract::ProblemReason;
 use crate::view::View;
@@ -113,6 +116,19 @@ pub fn bytes(amount: u64) -> String {
     }
 }
 
+/// Quotes a word for a shell, if necessary.
+#[must_use]
+pub fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
+    if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Wraps text at spaces into at least one line, never at the hyphens of names and options. `options` may be just the
+/// width in terminal columns. A word that is wider is then split.
+pub fn wrap<'t, 'o>(text: &'t str, options: impl Into<WrapOptions<'o>>) -> Vec<Cow<'t, str>> {
+    textwrap::wrap(text, options.into().word_splitter(WordSplitter::NoHyphenation))
+}
+
 /// Formats a number of seconds in its largest whole unit: `3s`, `5m`, `2h`, `4d`.
 #[must_use]
 pub fn span(seconds: u64) -> String {
@@ -179,5 +195,19 @@ mod tests {
     #[test]
     fn sizes_use_the_largest_unit_that_they_fill() {
         assert_eq!([bytes(1 << 30), bytes(3 << 29), bytes(64 << 20), bytes(7)], ["1 GiB", "1.5 GiB", "64 MiB", "7 B"]);
+    }
+
+    #[test]
+    fn word_is_quoted_only_if_a_shell_needs_it() {
+        let words = ["./my/kill-one.yaml", "it's; rm -rf", "$HOME", ""];
+        assert_eq!(words.map(quoted), ["./my/kill-one.yaml", r"'it'\''s; rm -rf'", "'$HOME'", "''"]);
+    }
+
+    #[test]
+    fn wrap_keeps_hyphens_and_counts_wide_characters() {
+        assert_eq!(wrap("no room on node-one", 16), ["no room on", "node-one"]);
+        assert_eq!(wrap("日本語", 4), ["日本", "語"]);
+        assert_eq!(wrap("ab", 0), ["a", "b"]);
+        assert_eq!(wrap("", 5), [""]);
     }
 }

@@ -1,18 +1,20 @@
-//! Starts, finds and stops a background process that outlives the agent, such as the tunnel's and the proxy's.
+//! Starts, asks and stops a background process that outlives the agent, such as the tunnel's and the proxy's.
 //!
 //! Each such process has a directory with its control socket, its log, and a lock file. The lock file holds the
 //! process's id, and is locked while the process runs. Later agents rely on this layout, so it never changes.
 
+mod client;
+
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+pub use client::{Client, MAX_MESSAGE, encode_line};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{ForkResult, Pid, fork, setsid};
 
@@ -75,16 +77,6 @@ pub fn start(command: &[OsString], directory: &Path) -> io::Result<()> {
         Ok(status) => Err(io::Error::other(format!("{status}; see {}", log_path.display()))),
         Err(error) => Err(io::Error::other(format!("cannot start {}: {error}", program.display()))),
     }
-}
-
-/// Connects to the control socket. Reads and writes time out if the process hangs.
-pub fn connect(directory: &Path) -> io::Result<UnixStream> {
-    // A socket's path is limited to 107 bytes. A path through `/proc/self/fd` is short for any directory.
-    let directory = File::open(directory)?;
-    let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd()))?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    Ok(stream)
 }
 
 /// Kills the process of `directory`, if one runs, and waits until it has exited.

@@ -17,9 +17,11 @@ use serde_json::{Value, json};
 use crate::blobs::INCOMING;
 use crate::digest::Hasher;
 use crate::password::random_hex;
-use crate::{Digest, MAX_MANIFEST, Manifest, Store, StoreError, zstd};
+use crate::{Digest, MAX_MANIFEST, Manifest, Store, StoreError};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// A zstd layer may have a window of 2^27 bytes, 128 MiB, which is also the default limit of the `zstd` program.
+const MAX_WINDOW_LOG: u32 = 27;
 /// The maximum total size of the JSON files in an archive, in bytes.
 const MAX_DOCUMENTS: u64 = 64 << 20;
 const BLOCK: u64 = 512;
@@ -129,12 +131,20 @@ fn unpack(mut entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
     let entry = BufReader::new(start.as_slice().chain(entry));
     let copied = if start.starts_with(&GZIP_MAGIC) {
         Hasher::copy(MultiGzDecoder::new(entry), &*file)
-    } else if zstd::is_zstd(&start) {
-        Hasher::copy(zstd::Decoder::new(entry), &*file)
+    } else if is_zstd(&start) {
+        let mut decoder = zstd::Decoder::with_buffer(entry)?;
+        decoder.window_log_max(MAX_WINDOW_LOG)?;
+        Hasher::copy(decoder, &*file)
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot decompress a zstd layer: {error}")))
     } else {
         Hasher::copy(entry, &*file)
     };
     file.rewind().and(copied)
+}
+
+/// True if a stream begins with a frame of zstd, or with a skippable frame (RFC 8878, section 3.1).
+fn is_zstd(start: &[u8]) -> bool {
+    matches!(start, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
 }
 
 /// Streams an image as an archive that `docker load` stores under `tag`. If `image` is an index, the archive holds the

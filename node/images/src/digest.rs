@@ -79,7 +79,7 @@ impl Hasher {
     }
 
     pub(crate) fn digest(&self) -> Digest {
-        Digest(format!("{PREFIX}{}", to_hex(self.0.clone().finish().as_ref())))
+        Digest(format!("{PREFIX}{}", hex::encode(self.0.clone().finish())))
     }
 
     /// Copies a stream to its end, and returns its digest and its size.
@@ -103,9 +103,4 @@ impl fmt::Debug for Hasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Hasher")
     }
-}
-
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }

@@ -16,7 +16,6 @@ mod manifest;
 mod password;
 #[cfg(test)]
 mod tests;
-mod zstd;
 
 pub use blobs::{BlobWriter, Space, Store};
 pub use catalog::{Entry, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES};

@@ -5,7 +5,7 @@ use std::{fmt, io};
 use base64::Engine as _;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use crate::digest::{Digest, to_hex};
+use crate::digest::Digest;
 
 /// A random password for the user [`Password::USER`].
 pub struct Password(String);
@@ -46,5 +46,5 @@ impl fmt::Debug for Password {
 pub(crate) fn random_hex() -> io::Result<String> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system has no random numbers"))?;
-    Ok(to_hex(&bytes))
+    Ok(hex::encode(bytes))
 }

@@ -86,7 +86,7 @@ impl ReportInput<'_> {
     /// Returns the command that reproduces a seed.
     fn command(&self, seed: u64) -> String {
         let nodes = self.options.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-        format!("dunlin sim run {}{nodes} --seed {seed}", quoted(&self.options.scenario))
+        format!("dunlin sim run {}{nodes} --seed {seed}", dunlin_core::text::quoted(&self.options.scenario))
     }
 }
 
@@ -105,15 +105,6 @@ pub(crate) fn empty_recording(scenario: &Scenario) -> Recording {
         script: Vec::new(),
         names: Default::default(),
     }
-}
-
-/// Quotes a word for a shell, if necessary.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// Returns the run to show in detail: the first that broke a promise, or else the slowest.
@@ -313,11 +304,5 @@ mod tests {
         assert_eq!(slower(&bad, &bad[1]).map(|outcome| outcome.seed), Some(3));
         assert!(slower(&bad, &bad[2]).is_none() && slower(&slow, &slow[1]).is_none());
         assert!(worst(&[]).is_none());
-    }
-
-    #[test]
-    fn commands_are_quoted_for_a_shell() {
-        assert_eq!(quoted("./my/kill-one.yaml"), "./my/kill-one.yaml");
-        assert_eq!(quoted("it's; rm -rf"), "'it'\\''s; rm -rf'");
     }
 }

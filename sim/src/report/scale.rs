@@ -80,13 +80,6 @@ pub(super) fn rounded(n: f64) -> u64 {
     n.round().max(0.0) as u64
 }
 
-/// Formats a byte count with a suitable unit.
-#[allow(clippy::cast_precision_loss, reason = "for display")]
-pub(super) fn bytes(n: u64) -> String {
-    let (unit, size) = byte_unit(n);
-    format!("{:.0} {unit}", n as f64 / size)
-}
-
 /// Formats a number followed by a singular or plural noun.
 pub(super) fn count(n: u64, one: &str, many: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{} {many}", grouped(n)) }
@@ -134,6 +127,5 @@ mod tests {
         assert_eq!(grouped(1_234_567), "1,234,567");
         assert_eq!(count(1, "seed", "seeds"), "1 seed");
         assert_eq!((time(0.0123), time(2.5), time(0.000_05)), ("12 ms".into(), "2.50 s".into(), "50 µs".into()));
-        assert_eq!(bytes(100_000), "98 KiB");
     }
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use dunlin_gossip::model::ReplicaKey;
 
+use dunlin_core::text::bytes;
+
 use super::ReportInput;
 use super::json::Outcome;
 use super::marks::ellipsize;
 use super::markup::Markup;
-use super::scale::{bytes, count, grouped, rounded, time};
+use super::scale::{count, grouped, rounded, time};
 use crate::trace::measure::seconds;
 use crate::trace::stays::Stay;
 

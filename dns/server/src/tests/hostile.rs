@@ -11,7 +11,7 @@ use dunlin_names::{Fqdn, NameChange};
 use dunlin_test_host::wait::until_true;
 
 use crate::tests::wire::*;
-use crate::{DnsServer, Network, Upstream};
+use crate::{DnsServer, Upstream};
 
 #[tokio::test]
 async fn server_survives_malformed_packets() {
@@ -64,7 +64,7 @@ async fn responses_are_never_answered() {
 #[tokio::test]
 async fn disallowed_client_is_refused_with_no_more_bytes_than_it_sent() {
     let mut config = config();
-    config.allow = vec!["192.0.2.0/24".parse::<Network>().unwrap()];
+    config.allow = vec!["192.0.2.0/24".parse().unwrap()];
     let (server, at) = started(config).await;
     for query in [Query::of(WEB, A), Query::of(WEB, SRV).edns(Edns::default()), Query::of("example.org", A).flags(RD)] {
         let reply = udp(at, &query).await;

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::cookie::Cookies;
-use crate::limits::{ConcurrencyLimit, Network};
+use crate::limits::{ConcurrencyLimit, private_networks};
 use crate::listen::TCP_IDLE;
 use crate::recent::Recent;
 use crate::reply::{Client, Reply, Shared, has_valid_cookie, redirect_to_tcp, reply};
@@ -162,7 +162,7 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
         network: arc_swap::ArcSwapOption::empty(),
         public: arc_swap::ArcSwapOption::empty(),
         negatives_from: Instant::now().into(),
-        allow: Network::private(),
+        allow: private_networks(),
         cookies: Cookies::new(rng),
         forwarder: OnceLock::new(),
         clients: crate::clients::Clients::new(Arc::default(), Seed(1), Arc::default()),

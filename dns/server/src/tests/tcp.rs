@@ -133,7 +133,7 @@ async fn query_sent_byte_by_byte_is_answered_after_half_close() {
 #[tokio::test]
 async fn disallowed_clients_do_not_exhaust_the_connection_limit() {
     let mut config = config();
-    config.allow = vec!["127.0.0.2".parse().unwrap()];
+    config.allow = vec!["127.0.0.2/32".parse().unwrap()];
     let (server, at) = started(config).await;
     let connect = async |last: u8| {
         let socket = TcpSocket::new_v4().unwrap();

@@ -147,9 +147,6 @@ impl<'de> Deserialize<'de> for FileBytes {
             return Vec::deserialize(deserializer).map(Self);
         }
         let digits = String::deserialize(deserializer)?;
-        let nibble = |digit: &u8| u8::try_from(char::from(*digit).to_digit(16)?).ok();
-        let byte = |pair: &[u8]| Some(nibble(pair.first()?)? << 4 | nibble(pair.get(1)?)?);
-        let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
-        bytes.map(Self).ok_or_else(|| D::Error::custom("expected pairs of hexadecimal digits"))
+        hex::decode(digits).map(Self).map_err(|_| D::Error::custom("expected pairs of hexadecimal digits"))
     }
 }

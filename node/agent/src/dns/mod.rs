@@ -14,7 +14,7 @@ use std::time::Duration;
 use dunlin_api::{NameStanding, ResolvedName};
 use dunlin_core::Node;
 use dunlin_core::query;
-use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Network, PublicZone, Upstream, covers};
+use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, PublicZone, Upstream, covers};
 use dunlin_drivers::keeper;
 use dunlin_drivers::resolv_conf::PORT;
 use dunlin_drivers::resolvers::Resolvers;
@@ -53,7 +53,7 @@ pub(crate) struct NameServer {
     domain: String,
     cluster: String,
     /// The networks of `--dns-allow`.
-    pub(crate) allowed: Vec<Network>,
+    pub(crate) allowed: Vec<ipnet::IpNet>,
     /// The upstream resolvers that the operator configured.
     forward: Vec<Upstream>,
     /// The host's resolvers as last read. Set only if the server forwards zones without a configured upstream to them.

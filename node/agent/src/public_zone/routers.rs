@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dunlin_dns::Network;
 use dunlin_gossip::time::Instant;
+use ipnet::IpNet;
 
 /// How often the host's routes are read.
 const READ_EVERY: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ impl Routers {
     }
 
     /// Lists the host's gateways outside `allowed`, the networks of `--dns-allow`.
-    pub(super) fn list_untrusted(&mut self, allowed: &[Network], now: Instant) -> Vec<IpAddr> {
+    pub(super) fn list_untrusted(&mut self, allowed: &[IpNet], now: Instant) -> Vec<IpAddr> {
         if self.read_at <= now {
             self.read_at = now + READ_EVERY;
             match dunlin_tunnel::list_gateways() {
@@ -38,8 +38,8 @@ impl Routers {
 }
 
 /// A route may name one of the host's `own` addresses as its gateway.
-fn select_untrusted(gateways: &BTreeSet<IpAddr>, own: &BTreeSet<IpAddr>, allowed: &[Network]) -> Vec<IpAddr> {
-    gateways.difference(own).copied().filter(|it| !allowed.iter().any(|network| network.contains(*it))).collect()
+fn select_untrusted(gateways: &BTreeSet<IpAddr>, own: &BTreeSet<IpAddr>, allowed: &[IpNet]) -> Vec<IpAddr> {
+    gateways.difference(own).copied().filter(|it| !allowed.iter().any(|network| network.contains(it))).collect()
 }
 
 #[cfg(test)]
@@ -50,6 +50,6 @@ mod tests {
     fn gateway_is_untrusted_unless_it_is_allowed_or_this_host() {
         let [router, allowed, own] = [1, 2, 3].map(|n: u8| IpAddr::from([10, 0, 0, n]));
         let gateways = BTreeSet::from([router, allowed, own]);
-        assert_eq!(select_untrusted(&gateways, &BTreeSet::from([own]), &[Network::only(allowed)]), [router]);
+        assert_eq!(select_untrusted(&gateways, &BTreeSet::from([own]), &[allowed.into()]), [router]);
     }
 }

@@ -1,6 +1,5 @@
 //! `dunlin access`, `user`, `login`, `logout`, `whoami` and `audit`.
 
-use std::io::Read as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,12 +16,10 @@ use crate::failure::Failure;
 use crate::remote::contexts::{self, Context, Contexts, Target};
 use crate::remote::login::LoginLine;
 use crate::remote::tls::Nodes;
-use crate::render;
 use crate::render::table::{Table, cell};
+use crate::{render, saved_text};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The most bytes of standard input in which a login is looked for.
-const MAX_LINE: u64 = 16 << 10;
 
 pub(super) fn switch(client: &Client, args: &Access) -> CommandResult {
     let (body, json) = match args {
@@ -130,12 +127,9 @@ pub(super) fn read_line(text: &str, source: &str) -> Result<LoginLine, Failure> 
 }
 
 pub(super) fn log_in(args: &Login) -> CommandResult {
-    let mut text = args.line.clone().into_bytes();
-    if args.line == "-" {
-        let read = std::io::stdin().take(MAX_LINE).read_to_end(&mut text);
-        read.map_err(|error| Failure::failed(format!("cannot read standard input: {error}")))?;
-    }
-    let mut login = read_line(&String::from_utf8_lossy(&text), "the login")?;
+    let text = if args.line == "-" { saved_text::read_value(std::io::stdin()) } else { Ok(args.line.clone()) };
+    let text = text.map_err(|error| Failure::failed(format!("cannot read standard input: {error}")))?;
+    let mut login = read_line(&text, "the login")?;
     if !args.at.is_empty() {
         login.addresses.clone_from(&args.at);
     }

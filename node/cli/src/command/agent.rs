@@ -19,6 +19,7 @@ use dunlin_drivers::PublishOn;
 use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, ExtraResources, MAX_DEVICES, Resources, device_kind};
 use dunlin_host::gpus;
 use dunlin_names::Fqdn;
+use ipnet::IpNet;
 use serde::Deserialize;
 
 use super::CommandResult;
@@ -195,7 +196,7 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         api_bind,
         advertise,
         dns: first_filled(&args.dns, file.dns),
-        dns_allow: parse_all(&first_filled(&args.dns_allow, file.dns_allow), "--dns-allow 192.0.2.0/24")?,
+        dns_allow: parse_networks(&first_filled(&args.dns_allow, file.dns_allow))?,
         dns_rate: Some(args.dns_rate.or(file.dns_rate).unwrap_or(DNS_RATE)).filter(|rate| *rate > 0),
         dns_forward: parse_all(&first_filled(&args.dns_forward, file.dns_forward), "--dns-forward 192.0.2.53")?,
         workload_dns: workload_dns(args.workload_dns.as_ref().or(file.workload_dns.as_ref()))?,
@@ -242,6 +243,15 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
 /// Parses each value of a repeated option. A parse error is already a complete message.
 fn parse_all<T: std::str::FromStr<Err = String>>(texts: &[String], example: &str) -> Result<Vec<T>, Failure> {
     texts.iter().map(|text| text.parse().map_err(|wrong: String| Failure::usage(wrong, example))).collect()
+}
+
+/// Reads the networks of `--dns-allow`. Without a prefix length, a network is a single address.
+fn parse_networks(texts: &[String]) -> Result<Vec<IpNet>, Failure> {
+    let parse = |text: &String| {
+        let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        network.map_err(|_| Failure::usage(format!("{text} is not a network"), "--dns-allow 192.0.2.0/24"))
+    };
+    texts.iter().map(parse).collect()
 }
 
 fn first_filled<T: Clone>(arguments: &[T], file: Vec<T>) -> Vec<T> {
@@ -416,6 +426,16 @@ mod tests {
     fn certificate_lifetime_has_a_unit_and_a_range() {
         assert_eq!(lifetime(Some("12h")).ok(), Some(Duration::from_secs(12 * 3_600)));
         assert!(["5s", "9999d", "90", "d", ""].iter().all(|text| lifetime(Some(text)).is_err()));
+    }
+
+    #[test]
+    fn allowed_network_may_be_a_single_address() {
+        let parse = |text: &str| parse_networks(&[text.to_owned()]).ok().map(|networks| networks[0].to_string());
+        assert_eq!(parse("192.0.2.1").as_deref(), Some("192.0.2.1/32"));
+        assert_eq!(parse("2001:db8::1/32").as_deref(), Some("2001:db8::1/32"));
+        for wrong in ["", "10.0.0.0/33", "10.0.0/8", "::/129", "host/8", "10.0.0.0/"] {
+            assert_eq!(parse(wrong), None, "{wrong}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ mod progress;
 mod restore;
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use dunlin_api::{
 };
 use dunlin_core::data::backup::summary::shorten_id;
 use dunlin_core::query::BackupTargetState;
-use dunlin_core::text::{listed, span};
+use dunlin_core::text::{bytes, listed, span};
 
 use self::progress::with_traffic;
 use super::volume_history::format_time;
@@ -24,14 +24,14 @@ use super::{CommandResult, write};
 use crate::args::{Backup, BackupAccess, BackupAdd};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::render;
-use crate::render::table::{Table, cell};
+use crate::render::table::{Table, cell, size};
+use crate::{render, saved_text};
 
 /// The time for a few requests to a target, and for work on all its data.
 const SHORT_TIMEOUT: Duration = Duration::from_mins(10);
 const LONG_TIMEOUT: Duration = Duration::from_hours(30 * 24);
-/// The most bytes of a file with a key.
-const MAX_KEY_FILE: usize = 4_096;
+/// The most bytes of a key.
+const MAX_KEY: usize = 4_096;
 
 pub(super) fn run(client: &Client, args: &Backup) -> CommandResult {
     match args {
@@ -111,12 +111,13 @@ fn locate(client: &Client, target: Option<&str>, args: &BackupAccess) -> Result<
 }
 
 fn read_key(path: &Path) -> Result<String, Failure> {
-    let mut bytes = Vec::new();
-    let mut read = |file: &mut dyn Read| file.take(MAX_KEY_FILE as u64 + 1).read_to_end(&mut bytes);
-    let result =
-        if path == "-" { read(&mut io::stdin()) } else { File::open(path).and_then(|mut file| read(&mut file)) };
-    result.map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
-    parse_key(&bytes).ok_or_else(|| {
+    let text = if path == "-" {
+        saved_text::read_value(io::stdin())
+    } else {
+        File::open(path).and_then(saved_text::read_value)
+    };
+    let text = text.map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
+    parse_key(&text).ok_or_else(|| {
         Failure::usage(
             format!("{} does not hold a key", path.display()),
             "it must have one line of ASCII: only the key",
@@ -124,13 +125,9 @@ fn read_key(path: &Path) -> Result<String, Failure> {
     })
 }
 
-/// A key is ASCII, so dropping a byte order mark and zeros undoes each encoding in which an editor may have saved it.
-fn parse_key(bytes: &[u8]) -> Option<String> {
-    let is_mark = |byte: &u8| b"\xef\xbb\xbf\xfe\xff".contains(byte);
-    let text: String = bytes.iter().copied().filter(|byte| *byte != 0).skip_while(is_mark).map(char::from).collect();
+fn parse_key(text: &str) -> Option<String> {
     let key = text.trim();
-    let is_valid =
-        bytes.len() <= MAX_KEY_FILE && !key.is_empty() && key.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    let is_valid = (1..=MAX_KEY).contains(&key.len()) && key.bytes().all(|byte| matches!(byte, b' '..=b'~'));
     is_valid.then(|| key.to_owned())
 }
 
@@ -182,8 +179,8 @@ fn remark_on_limit(target: &BackupTargetRow) {
     }
 }
 
-fn count_bytes(backup: &BackupRow) -> String {
-    render::bytes(backup.data.iter().map(|data| data.bytes).sum())
+fn count_bytes(backup: &BackupRow) -> u64 {
+    backup.data.iter().map(|data| data.bytes).sum()
 }
 
 fn back_up(client: &Client, name: String, json: bool) -> CommandResult {
@@ -195,10 +192,10 @@ fn back_up(client: &Client, name: String, json: bool) -> CommandResult {
         render::json(&run)?;
     } else {
         remark("not in the backups: ", &backup.left_out);
-        let added = render::bytes(run.added_bytes);
+        let added = bytes(run.added_bytes);
         render::print_line(&format!(
             "backup {id} has {} of volumes and folders, and has uploaded {added} for them",
-            count_bytes(backup)
+            bytes(count_bytes(backup))
         ))?;
     }
     if !backup.faults.is_empty() {
@@ -219,11 +216,7 @@ fn check(client: &Client, target: Option<&str>, access: &BackupAccess) -> Comman
         render::json(&check)?;
     } else if check.damage.is_empty() && check.backups > 0 {
         let plural = if check.backups == 1 { "" } else { "s" };
-        render::print_line(&format!(
-            "no damage in {} backup{plural} ({})",
-            check.backups,
-            render::bytes(check.read_bytes)
-        ))?;
+        render::print_line(&format!("no damage in {} backup{plural} ({})", check.backups, bytes(check.read_bytes)))?;
     }
     judge_check(&check)
 }
@@ -251,7 +244,7 @@ fn print_targets(rows: &[BackupTargetRow]) -> Result<(), Failure> {
         let next = next.map_or_else(|| "now".to_owned(), |ms| format!("in {}", span(ms / 1_000)));
         let location =
             row.node.as_ref().map_or_else(|| row.location.clone(), |node| format!("{} on {node}", row.location));
-        let size = render::bytes(row.stored_bytes);
+        let size = size(row.stored_bytes);
         table.row([&row.name, &row.state, &last, &next, &size, &row.keep, &location].map(|text| cell(text)).into());
     }
     table.print("nothing is backed up; add a bucket or a folder with: dunlin backup add TARGET")?;
@@ -277,7 +270,7 @@ fn print_backups(rows: &[BackupRow], cluster: &str) -> Result<(), Failure> {
             row.at_ms.map(render::age).unwrap_or_default(),
             cell(shorten_id(&row.cluster)),
             state.to_owned(),
-            count_bytes(row),
+            size(count_bytes(row)),
             cell(&listed(row.stacks.clone())),
             cell(&listed(row.data.iter().flat_map(|data| data.volumes.clone()).collect())),
         ]);
@@ -297,17 +290,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_file_gives_the_same_key_however_an_editor_has_saved_it() {
-        for bytes in [&b"a1"[..], b" a1 \r\n\n", b"\xef\xbb\xbfa1\n", b"\xff\xfea\x001\0\r\0\n\0", b"\xfe\xff\0a\x001"]
-        {
-            assert_eq!(parse_key(bytes).as_deref(), Some("a1"), "{bytes:?}");
-        }
-        // `saved_text` refuses UTF-32, and UTF-16 with a line end that `echo` has appended. 0.3.0 took both.
-        for bytes in [&b"\xff\xfe\0\0a\0\0\x001\0\0\0"[..], b"\xff\xfea\x001\0\n"] {
-            assert_eq!(parse_key(bytes).as_deref(), Some("a1"), "{bytes:?}");
-        }
-        for bytes in [&b"\n"[..], b"my key:\na1", "ä1".as_bytes(), &[b'a'; MAX_KEY_FILE + 1]] {
-            assert_eq!(parse_key(bytes), None);
+    fn key_is_one_line_of_ascii() {
+        assert_eq!(parse_key(" a1 ").as_deref(), Some("a1"));
+        for text in [" ", "my key:\na1", "ä1", &"a".repeat(MAX_KEY + 1)] {
+            assert_eq!(parse_key(text), None);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use dunlin_api::{
@@ -11,6 +11,7 @@ use dunlin_api::{
 };
 use dunlin_certs::bundle::Bundle;
 use dunlin_certs::x509::{self, Pair};
+use dunlin_compose::decode_text;
 use dunlin_core::http::needs::LETS_ENCRYPT;
 use dunlin_core::query::CertificateState;
 
@@ -20,8 +21,8 @@ use super::{CommandResult, write};
 use crate::args::{Cert, CertAcme, CertDns, CertDnsAdd, Named};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::render;
 use crate::render::table::{Table, cell};
+use crate::{render, saved_text};
 
 const LETS_ENCRYPT_STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 /// The most bytes of a file. A chain and a key of the largest size fit, also in UTF-16.
@@ -57,29 +58,27 @@ pub(super) fn run(client: &Client, args: &Cert) -> CommandResult {
     }
 }
 
-fn read_bytes(name: &str, source: io::Result<impl Read>) -> Result<Vec<u8>, Failure> {
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    match source.and_then(|source| source.take(MAX_INPUT + 1).read_to_end(&mut bytes)) {
-        Ok(length) if length as u64 <= MAX_INPUT => Ok(bytes),
-        Ok(_) => Err(Failure::failed(format!("{name} has more than {} KiB", MAX_INPUT >> 10))),
-        Err(error) => Err(Failure::failed(format!("cannot read {name}: {error}"))),
+    if File::open(path)?.take(MAX_INPUT + 1).read_to_end(&mut bytes)? as u64 > MAX_INPUT {
+        return Err(io::Error::other(format!("it has more than {} KiB", MAX_INPUT >> 10)));
     }
-}
-
-/// The comments around PEM may be in any encoding.
-fn decode_lossily(bytes: &[u8]) -> String {
-    dunlin_compose::decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
+    Ok(bytes)
 }
 
 /// Reads files with certificates and keys, and takes a part of their content.
 fn read_bundle<T>(files: &[PathBuf], take: fn(&Bundle) -> Result<T, x509::Error>) -> Result<T, Failure> {
     let mut bundle = Bundle::default();
     for path in files {
-        let name = path.display().to_string();
-        let bytes = read_bytes(&name, File::open(path))?;
-        bundle
-            .add_file(&bytes, &decode_lossily(&bytes))
-            .map_err(|error| Failure::failed(format!("{name}: {error}")))?;
+        let name = path.display();
+        let bytes = read_bytes(path).map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
+        let text = decode_text(&bytes);
+        // A file that is not text may be DER.
+        let added = bundle.add_file(text.as_ref().map_or(&bytes, String::as_bytes));
+        added.map_err(|error| match (&error, text) {
+            (x509::Error::UnknownFormat, Err(cause)) => Failure::failed(format!("{name}: {error}; as text, {cause}")),
+            _ => Failure::failed(format!("{name}: {error}")),
+        })?;
     }
     take(&bundle).map_err(|error| Failure::failed(error.to_string()))
 }
@@ -88,7 +87,8 @@ fn read_secret(what: &str) -> Result<Password, Failure> {
     if io::stdin().is_terminal() {
         return Err(Failure::usage(format!("{what} is read from standard input"), "add: < FILE"));
     }
-    Ok(Password(decode_lossily(&read_bytes(what, Ok(io::stdin()))?).trim().to_owned()))
+    let secret = saved_text::read_value(io::stdin());
+    Ok(Password(secret.map_err(|error| Failure::failed(format!("cannot read {what}: {error}")))?.trim().to_owned()))
 }
 
 fn add(client: &Client, files: &[PathBuf], json: bool) -> CommandResult {

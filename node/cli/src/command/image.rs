@@ -17,6 +17,7 @@ use dunlin_compose::Project;
 use dunlin_core::images::origin::Origin;
 use dunlin_core::images::stored::name_to_look_up;
 use dunlin_core::images::{PullPolicy, Reference};
+use dunlin_core::text::bytes;
 use dunlin_gossip::model::Workload;
 use dunlin_images::{Digest, StoreError, archive};
 pub(super) use files::{digest_path, store_path};
@@ -27,8 +28,8 @@ use crate::args::Image;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::progress::with_progress;
-use crate::render::table::{Table, cell};
-use crate::render::{self, age, bytes};
+use crate::render::table::{Table, cell, size};
+use crate::render::{self, age};
 
 /// The timeout for a query or a removal that involves all nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(40);
@@ -93,7 +94,7 @@ fn print_images(rows: Vec<ImageRow>) -> Result<(), Failure> {
         table.row(vec![
             format!("{}{note}", cell(&row.name)),
             cell(&short_digest(&row.digest)),
-            bytes(row.bytes),
+            size(row.bytes),
             if row.pushed_ms == 0 { cell("") } else { age(row.pushed_ms) },
             cell(&row.nodes.join(",")),
             cell(&users),

@@ -17,8 +17,8 @@ use super::CommandResult;
 use crate::args::{Listing, Ps};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::render::table::{Table, cell, or_empty, short_id, yes_no};
-use crate::render::{self, age, bytes};
+use crate::render::table::{Table, cell, or_empty, short_id, size, yes_no};
+use crate::render::{self, age};
 
 /// The most nodes whose usage one request may ask for.
 const USAGE_NODES: usize = 64;
@@ -79,7 +79,7 @@ fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
         cells.extend([
             cell(&row.zone),
             format!("{}/{}", tenths(row.cpu_reserved_milli), tenths(row.cpu_milli)),
-            format!("{}/{}", bytes(row.memory_reserved_bytes), bytes(row.memory_bytes)),
+            format!("{}/{}", size(row.memory_reserved_bytes), size(row.memory_bytes)),
             row.replicas.to_string(),
             short_id(&row.id),
         ]);
@@ -210,7 +210,7 @@ fn print_allocations(
             if row.since_ms == 0 { cell("") } else { age(row.since_ms) },
             row.restarts.to_string(),
             reserves(row),
-            cell(&memory.get(&row.id).copied().map(bytes).unwrap_or_default()),
+            cell(&memory.get(&row.id).copied().map(size).unwrap_or_default()),
             cell(or_empty(&row.image)),
             cell(&row.endpoint.join(",")),
             detail(row),
@@ -236,7 +236,7 @@ fn reserves(row: &AllocationRow) -> String {
     match (row.cpu_reserved_milli, row.memory_reserved_bytes) {
         // The allocation has ended.
         (0, 0) => cell(""),
-        (milli, memory) => format!("{}/{}{}", cpus(milli), bytes(memory), if row.learnt { " learnt" } else { "" }),
+        (milli, memory) => format!("{}/{}{}", cpus(milli), size(memory), if row.learnt { " learnt" } else { "" }),
     }
 }
 

@@ -11,15 +11,15 @@ use dunlin_api::{
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::query::ask::{Change, DataAction, ReplicaAction};
-use dunlin_core::text::listed;
+use dunlin_core::text::{bytes, listed};
 
 use super::listing::{fetch, show};
 use super::{CommandResult, deploy, inspect};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::render::table::{Table, cell};
-use crate::render::{self, bytes};
+use crate::render;
+use crate::render::table::{Table, cell, size};
 
 /// The request timeout. These queries wait only briefly for other nodes.
 pub(super) const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
@@ -247,7 +247,7 @@ fn print_explained(answer: &Explained) -> Result<(), Failure> {
             cell(&row.node),
             if row.here { "*".to_owned() } else { String::new() },
             format!("{:.1}", row.cpu_left_milli as f64 / 1_000.0),
-            bytes(row.memory_left_bytes),
+            size(row.memory_left_bytes),
             score_or_reason(row),
         ]);
     }

@@ -19,7 +19,7 @@ use crate::args::Volume;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::render::table::{Table, cell, or_empty};
+use crate::render::table::{Table, cell, or_empty, size};
 
 /// The timeout for a removal. The engine on the home node gets 30 s of it.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -106,7 +106,7 @@ pub(super) fn describe_copy(row: &VolumeRow) -> [String; 6] {
         copy.map(|copy| format!("{} ago", span(copy.checked_ago_ms))).unwrap_or_default(),
         copy.and_then(|copy| copy.history_ms).map(span).unwrap_or_default(),
         row.protect.clone(),
-        copy.map(|copy| render::bytes(copy.bytes)).unwrap_or_default(),
+        copy.map(|copy| size(copy.bytes)).unwrap_or_default(),
     ]
 }
 

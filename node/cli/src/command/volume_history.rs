@@ -20,7 +20,7 @@ use super::{CommandResult, input, volume_move, write};
 use crate::args::{VolumeHistory, VolumeRestore};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::render::table::{Table, cell};
+use crate::render::table::{Table, cell, size};
 use crate::render::{self, progress};
 use crate::times::{RestoreTime, find_local_offset, to_timestamp};
 
@@ -181,7 +181,7 @@ fn tabulate<'a>(points: impl Iterator<Item = &'a PointRow>) -> Table {
             render::age(point.at_ms),
             cell(&format!("{}{}", point.kind, if point.suspect { ",suspect" } else { "" })),
             cell(&point.node),
-            render::bytes(point.bytes),
+            size(point.bytes),
             cell(&point.volumes.join(", ")),
             cell(&point.update.as_ref().map(|it| format!("{}: {}", it.id, it.summary)).unwrap_or_default()),
         ]);

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use cluster::{Cluster, POLL_INTERVAL, wait};
 use dunlin_api::{AllocationRow, DeployBody, DeployStack, ListAllocations};
 use guard::Guard;
+use hickory_proto::rr::RecordType;
 use serde::Serialize;
 
 use crate::args::Demo;
@@ -224,7 +225,7 @@ fn healthy_elsewhere(cluster: &Cluster, via: usize, not_on: &str) -> Result<bool
 /// True if no surviving node's DNS answers with the address.
 fn gone_everywhere(cluster: &Cluster, victim: usize, address: std::net::IpAddr) -> bool {
     let alive = cluster.nodes.iter().enumerate().filter(|(n, _)| *n != victim);
-    let mut answers = alive.map(|(_, node)| dns::a(node.dns(), NAME));
+    let mut answers = alive.map(|(_, node)| dns::resolve(node.dns(), NAME, RecordType::A));
     answers.all(|found| found.is_ok_and(|f| !f.addresses.contains(&address)))
 }
 
@@ -232,7 +233,7 @@ fn gone_everywhere(cluster: &Cluster, victim: usize, address: std::net::IpAddr) 
 fn full_everywhere(cluster: &Cluster, victim: Option<usize>) -> Result<dns::Found, String> {
     let mut last = dns::Found::default();
     for (_, node) in cluster.nodes.iter().enumerate().filter(|(n, _)| Some(*n) != victim) {
-        last = dns::srv(node.dns(), NAME)?;
+        last = dns::resolve(node.dns(), NAME, RecordType::SRV)?;
         if last.ports.len() != REPLICAS {
             return Err(format!("{} answers with {} of {REPLICAS}", node.name, last.ports.len()));
         }
@@ -258,7 +259,7 @@ fn fetch(cluster: &Cluster) -> Result<String, Failure> {
     let host = cluster.nodes.iter().find(|n| n.name == node).ok_or_else(|| Failure::failed("no replica is ready"))?;
     let replica = rows.iter().find(|r| r.ready).map(|r| r.replica.clone()).unwrap_or_default();
     let slot = replica.rsplit('.').next().unwrap_or_default();
-    let found = dns::srv(host.dns(), &format!("{slot}.{NAME}")).map_err(Failure::failed)?;
+    let found = dns::resolve(host.dns(), &format!("{slot}.{NAME}"), RecordType::SRV).map_err(Failure::failed)?;
     let (Some(address), Some(port)) = (found.addresses.first(), found.ports.first()) else {
         return Err(Failure::failed(format!("no SRV for {slot}.{NAME}")));
     };

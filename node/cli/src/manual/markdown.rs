@@ -2,6 +2,7 @@
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
+use dunlin_core::text::WrapOptions;
 
 use super::{Section, closing_sections, public_commands};
 
@@ -104,15 +105,8 @@ fn escape(text: &str) -> String {
 
 /// Fills lines up to [`WIDTH`]. The first line starts with `first`, and the others with `indent`.
 fn wrap(text: &str, first: &str, indent: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.len() + 1 + word.len() <= WIDTH => *line += &format!(" {word}"),
-            Some(_) => lines.push(format!("{indent}{word}")),
-            None => lines.push(format!("{first}{word}")),
-        }
-    }
-    lines.join("\n")
+    let options = WrapOptions::new(WIDTH).initial_indent(first).subsequent_indent(indent).break_words(false);
+    dunlin_core::text::wrap(&text.split_whitespace().collect::<Vec<_>>().join(" "), options).join("\n")
 }
 
 fn code_block<'a>(lines: impl Iterator<Item = &'a str>) -> String {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use dunlin_core::text::quoted;
+
 /// The address of an agent. It is displayed without its data directory and options.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Address {
@@ -77,11 +79,6 @@ fn is_name(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)
 }
 
-/// Quotes a word for the remote user's shell, if necessary.
-fn quote(word: &str) -> String {
-    if is_name(word, "/._-") { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 impl Address {
     /// The address as it was written.
     pub(crate) fn as_str(&self) -> &str {
@@ -109,7 +106,7 @@ impl Address {
     pub(super) fn relay_command(&self) -> String {
         // `sshd` starts the shell in the home directory, and a quoted `~` would not be expanded.
         let path =
-            |path: &str| quote(&path.strip_prefix("~/").map_or_else(|| path.to_owned(), |rest| format!("./{rest}")));
+            |path: &str| quoted(&path.strip_prefix("~/").map_or_else(|| path.to_owned(), |rest| format!("./{rest}")));
         // Standard input carries the session, so `sudo` cannot ask for a password.
         let sudo = if self.uses_sudo { "sudo -n " } else { "" };
         let data_dir = self.data_dir.as_ref().map(|dir| format!(" --data-dir {}", path(dir))).unwrap_or_default();

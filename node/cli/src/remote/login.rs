@@ -90,9 +90,8 @@ mod tests {
     #[test]
     fn line_is_found_as_people_paste_and_save_it() {
         let line = line();
-        let utf16: String = line.chars().flat_map(|c| [c, '\0']).collect();
-        let wrapped = format!("\u{feff}{}\r\n  {}\r\n", &line[..30], &line[30..]);
-        for text in [format!("dunlin login '{line}'\n"), format!("\u{2018}{line}\u{2019}"), wrapped, utf16] {
+        let wrapped = format!("{}\r\n  {}\r\n", &line[..30], &line[30..]);
+        for text in [format!("dunlin login '{line}'\n"), format!("\u{2018}{line}\u{2019}"), wrapped] {
             assert_eq!(LoginLine::find(&text).expect(&text).reveal(), line);
         }
     }

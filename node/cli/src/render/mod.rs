@@ -61,26 +61,9 @@ pub(crate) fn clock(ms: u64) -> String {
     format!("{:.3}", at.unwrap_or(Timestamp::MAX))
 }
 
-/// Formats a size in the largest unit that gives at least 1: `512MiB`, `1.5GiB`.
-pub(crate) fn bytes(n: u64) -> String {
-    match n {
-        0..0x400 => format!("{n}B"),
-        0x400..0x10_0000 => format!("{}KiB", n >> 10),
-        0x10_0000..0x4000_0000 => format!("{}MiB", n >> 20),
-        _ => format!("{}.{}GiB", n >> 30, ((n & 0x3fff_ffff) * 10) >> 30),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn bytes_take_the_largest_unit() {
-        assert_eq!(bytes(1), "1B");
-        assert_eq!(bytes(64 << 20), "64MiB");
-        assert_eq!(bytes(3 << 29), "1.5GiB");
-    }
 
     #[test]
     fn timestamps_are_formatted_as_utc_dates() {

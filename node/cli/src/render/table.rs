@@ -2,6 +2,8 @@
 
 use std::io::IsTerminal as _;
 
+use dunlin_core::text::{WrapOptions, wrap};
+
 use super::terminal;
 use crate::failure::Failure;
 
@@ -110,21 +112,13 @@ fn fold(row: &[String], widths: &[usize], max: usize) -> Vec<String> {
     let line = cells.collect::<Vec<_>>().join("  ").trim_end().to_owned();
     let rest = row.get(fitting..).unwrap_or_default();
     let filled = rest.iter().rposition(|cell| !matches!(cell.as_str(), "" | "-")).map_or(0, |last| last + 1);
-    let below = wrap(&rest[..filled].join("  "), max.saturating_sub(INDENT.len()));
-    std::iter::once(line).chain(below.iter().map(|line| format!("{INDENT}{}", line.trim_end()))).collect()
-}
-
-/// Wraps text between words at `max` characters. A longer word stays whole, so that it can be copied.
-fn wrap(text: &str, max: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < max => line.extend([" ", word]),
-            _ if word.is_empty() => {}
-            _ => lines.push(word.to_owned()),
-        }
+    let details = rest[..filled].join("  ");
+    if details.is_empty() {
+        return vec![line];
     }
-    lines
+    // A long word stays whole, so that it can be copied.
+    let options = WrapOptions::new(max).initial_indent(INDENT).subsequent_indent(INDENT).break_words(false);
+    std::iter::once(line).chain(wrap(details.trim_start(), options).into_iter().map(String::from)).collect()
 }
 
 /// The terminal's width. `None` if it is too narrow or standard output is not a terminal; each row is then one line.
@@ -150,6 +144,11 @@ pub(crate) fn or_empty(text: &Option<String>) -> &str {
 /// The first eight characters of an id or a revision, as a cell.
 pub(crate) fn short_id(id: &str) -> String {
     cell(id).chars().take(8).collect()
+}
+
+/// A size as a cell: `1.5GiB`. It has no space, so that a script can split the row into words.
+pub(crate) fn size(bytes: u64) -> String {
+    dunlin_core::text::bytes(bytes).replace(' ', "")
 }
 
 /// A flag as a cell.

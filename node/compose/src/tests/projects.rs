@@ -105,7 +105,7 @@ fn secret_keeps_every_byte_and_only_utf16_gets_a_warning() {
 #[test]
 fn env_file_in_other_encoding_is_refused_with_line_and_remedy() {
     for (bytes, what) in [
-        (b"A\0\0\0".to_vec(), "e: the file is UTF-32, but must be UTF-8"),
+        (b"A\0\0\0".to_vec(), "e: line 1 has a NUL, as in UTF-16 without a byte order mark, or in UTF-32"),
         (b"A=1\r\nB=f\xfcr".to_vec(), "e: line 2 is not UTF-8, probably Latin-1 or Windows-1252"),
     ] {
         let problems = read_project(&wrap("image: i\nenv_file: e"), &[("e", &bytes)], None).expect_err(what);

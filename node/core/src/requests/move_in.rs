@@ -16,12 +16,13 @@ use dunlin_gossip::wire::{RecordId, codec};
 use super::ack::AckPolicy;
 use super::origin::MAX_FOLDER;
 use crate::contract::{Ack, Message, MoveIn, Rejection, StackRejection, VolumeRejection};
-use crate::data::deploy::{Decided, Report, Survey, quoted};
+use crate::data::deploy::{Decided, Report, Survey};
 use crate::data::homes::{batch_of, home_stamp, host_names};
 use crate::engine::Node;
 use crate::images::found::{Followers, Inquiry};
 use crate::snapshot::Batch;
 use crate::text::node_name;
+use crate::text::quoted;
 use crate::view::View;
 use crate::view::implicit::is_superseded;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use dunlin_core::access::folders;
 use dunlin_core::contract::{MoveFailure, StartSpec};
-use dunlin_core::data::deploy::quoted;
+use dunlin_core::text::quoted;
 use dunlin_core::view::mounts::{is_listed_cache, normalize};
 use dunlin_data::{GroupCopy, old_copy};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};

@@ -32,11 +32,12 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// Adds the content of a file. `text` is the same file, decoded as text.
+    /// Adds the content of a file. The comments around PEM may be in any encoding that includes ASCII.
     ///
     /// # Errors
     /// The file is damaged, or has another format.
-    pub fn add_file(&mut self, bytes: &[u8], text: &str) -> Result<(), Error> {
+    pub fn add_file(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        let text = &String::from_utf8_lossy(bytes);
         if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\x1f\x8b") {
             Err(Error::Archive)
         } else if text.contains("-----BEGIN ") {

@@ -11,8 +11,6 @@ use std::time::Duration;
 use dunlin_routes::{HostName, Table};
 use serde::{Deserialize, Serialize};
 
-/// The longest message, in bytes.
-pub(crate) const MAX_MESSAGE: u64 = 256 << 20;
 /// The upper bounds of the histogram of durations, in milliseconds.
 pub const DURATION_BUCKETS: [u32; 7] = [5, 25, 100, 250, 1_000, 5_000, 30_000];
 
@@ -107,11 +105,4 @@ pub(crate) enum Request {
     Ports,
     /// Finishes the open requests, and exits.
     Retire,
-}
-
-/// Encodes a message as one line.
-pub(crate) fn encode(message: &impl Serialize) -> std::io::Result<Vec<u8>> {
-    let mut line = serde_json::to_vec(message)?;
-    line.push(b'\n');
-    Ok(line)
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use dunlin_daemon::{MAX_MESSAGE, encode_line};
 use dunlin_ingress::proxy::{ACCEPT_PAUSE, BACKLOG, KEEPALIVE, bind_outside, find_original_address};
 use nix::unistd::{Gid, Uid};
 use rustix::thread::{CapabilitySet, CapabilitySets};
@@ -23,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::access_log::{self, AccessLog};
 use crate::clients::Clients;
 use crate::connection;
-use crate::control::{MAX_MESSAGE, Ports, Request, Statistics, encode};
+use crate::control::{Ports, Request, Statistics};
 use crate::limits::TICK;
 use crate::passwords::Verifier;
 use crate::router::Router;
@@ -147,9 +148,9 @@ impl Proxy {
         if BufReader::new(&mut stream).take(MAX_MESSAGE).read_line(&mut line).await? == 0 {
             return Ok(());
         }
-        let mut reply = encode(&())?;
+        let mut reply = encode_line(&())?;
         match serde_json::from_str(&line)? {
-            Request::Listen { mark, avoided } => reply = encode(&self.listen(mark, &avoided)?)?,
+            Request::Listen { mark, avoided } => reply = encode_line(&self.listen(mark, &avoided)?)?,
             Request::SetTable(table) => {
                 let router = Router::new(Arc::unwrap_or_clone(table), &self.router.borrow(), self.mark.get());
                 self.router.replace(Rc::new(router));
@@ -162,15 +163,18 @@ impl Proxy {
             }
             Request::Count => {
                 let routes = self.router.borrow().count();
-                reply =
-                    encode(&Statistics { routes, connections: self.clients.count(), refused: self.clients.refused() })?;
+                reply = encode_line(&Statistics {
+                    routes,
+                    connections: self.clients.count(),
+                    refused: self.clients.refused(),
+                })?;
             }
-            Request::ListFailing => reply = encode(&self.router.borrow().list_failing(Instant::now()))?,
-            Request::CheckReplicas => reply = encode(&self.router.borrow().check_replicas())?,
+            Request::ListFailing => reply = encode_line(&self.router.borrow().list_failing(Instant::now()))?,
+            Request::CheckReplicas => reply = encode_line(&self.router.borrow().check_replicas())?,
             Request::Quiesce(addresses) => self.quiesce(&addresses).await,
             Request::Ports => {
                 let has_table = !self.router.borrow().is_empty();
-                reply = encode(&has_table.then(|| self.listen(self.mark.get(), &BTreeSet::new()).ok()).flatten())?;
+                reply = encode_line(&has_table.then(|| self.listen(self.mark.get(), &BTreeSet::new()).ok()).flatten())?;
             }
             Request::Retire => self.retired_at.set(Some(Instant::now())),
         }

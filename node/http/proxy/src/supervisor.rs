@@ -6,17 +6,18 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use dunlin_daemon::Client;
 use dunlin_gossip::model::FailingRoutes;
 use dunlin_routes::Table;
 use serde::de::DeserializeOwned;
 
-use crate::control::{self, Keys, MAX_MESSAGE, Ports, Request, Statistics};
+use crate::control::{Keys, Ports, Request, Statistics};
 use crate::reach::Doubts;
 
 /// The beginning of a directory's name once its process has been told to retire.
@@ -130,7 +131,7 @@ impl Supervisor {
             let is_retired = directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(RETIRED));
             if !is_retired && ask::<()>(&directory, &Request::Retire).is_ok() {
                 fs::rename(&directory, self.folder.join(format!("{RETIRED}{}", fs::metadata(&directory)?.ino())))?;
-            } else if !is_retired || dunlin_daemon::connect(&directory).is_err() {
+            } else if !is_retired || Client::connect(&directory).is_err() {
                 dunlin_daemon::stop(&directory)?;
                 dunlin_daemon::delete_files(&directory)?;
             }
@@ -148,14 +149,7 @@ fn ask_for_ports(directory: &Path) -> Option<Ports> {
 }
 
 fn ask<T: DeserializeOwned>(directory: &Path, request: &Request) -> io::Result<T> {
-    let mut stream = dunlin_daemon::connect(directory)?;
-    stream.write_all(&control::encode(request)?)?;
-    let mut line = String::new();
-    BufReader::new(stream.take(MAX_MESSAGE)).read_line(&mut line)?;
-    if line.is_empty() {
-        return Err(io::Error::other(format!("the HTTP proxy does not answer; see {}/log", directory.display())));
-    }
-    Ok(serde_json::from_str(&line)?)
+    Client::connect(directory)?.ask(request)
 }
 
 /// The counts of this build's process. They are empty if this host has none, and missing if it does not answer.

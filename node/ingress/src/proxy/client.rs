@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::os::unix::net::UnixStream;
+use std::io;
 use std::path::{Path, PathBuf};
 
-use super::control::{self, MAX_MESSAGE, Reply, Request, Route, SocketRoute};
+use dunlin_daemon::Client;
+
+use super::control::{Reply, Request, Route, SocketRoute};
 
 /// Why the proxy cannot be started, changed or removed.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,7 @@ pub struct Proxy {
     mark: u32,
     avoided: BTreeSet<u16>,
     /// The process does not exit while this is open.
-    connection: Option<BufReader<UnixStream>>,
+    connection: Option<Client>,
     /// True if there are routes or sockets.
     is_needed: bool,
     /// True if `repair` has started a process, and has not reported that yet.
@@ -105,8 +106,7 @@ impl Proxy {
 
     /// Sends a request, to a new process if necessary. Returns `None` if no process runs and none is needed.
     fn send(&mut self, request: &Request) -> io::Result<Option<Reply>> {
-        let line = control::encode(request)?;
-        if let Ok(reply) = self.exchange(&line) {
+        if let Ok(reply) = self.exchange(request) {
             return Ok(Some(reply));
         }
         dunlin_daemon::stop(&self.directory)?;
@@ -115,19 +115,12 @@ impl Proxy {
         }
         dunlin_daemon::start(&self.command, &self.directory)?;
         self.is_incomplete |= matches!(request, Request::Ping);
-        self.exchange(&line).map(Some)
+        self.exchange(request).map(Some)
     }
 
-    /// A failure closes the connection, so that a late reply is not mistaken for the reply to the next request.
-    fn exchange(&mut self, request: &[u8]) -> io::Result<Reply> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => BufReader::new(dunlin_daemon::connect(&self.directory)?),
-        };
-        connection.get_mut().write_all(request)?;
-        let mut line = String::new();
-        connection.by_ref().take(MAX_MESSAGE).read_line(&mut line)?;
-        let reply = serde_json::from_str(&line)?;
+    fn exchange(&mut self, request: &Request) -> io::Result<Reply> {
+        let mut connection = self.connection.take().map_or_else(|| Client::connect(&self.directory), Ok)?;
+        let reply = connection.ask(request)?;
         self.connection = self.is_needed.then_some(connection);
         Ok(reply)
     }

@@ -10,9 +10,6 @@ use std::path::PathBuf;
 use dunlin_gossip::model::Protocol;
 use serde::{Deserialize, Serialize};
 
-/// The longest message, in bytes.
-pub(super) const MAX_MESSAGE: u64 = 64 << 20;
-
 /// A port of the proxy, and the replicas that get its traffic.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Route {
@@ -71,13 +68,6 @@ impl Reply {
     pub(super) fn failed(name: String, error: &std::io::Error) -> Self {
         Self::Failed { name, errno: error.raw_os_error().unwrap_or(libc::EINVAL) }
     }
-}
-
-/// Encodes a message as one line.
-pub(super) fn encode(message: &impl Serialize) -> std::io::Result<Vec<u8>> {
-    let mut line = serde_json::to_vec(message)?;
-    line.push(b'\n');
-    Ok(line)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use dunlin_daemon::{MAX_MESSAGE, encode_line};
 use dunlin_gossip::model::Protocol;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -15,7 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 
 use super::budget::{ACCEPT_PAUSE, Budget};
-use super::control::{self, MAX_MESSAGE, Reply, Request, Route, SocketRoute};
+use super::control::{Reply, Request, Route, SocketRoute};
 use super::{tcp, udp, unix};
 
 /// How often the process expires UDP sessions, and checks whether it is still needed.
@@ -81,7 +82,7 @@ async fn serve_agent(stream: UnixStream, process: Rc<RefCell<Process>>) -> io::R
             Ok(Request::SetSockets { sockets }) => process.borrow_mut().set_sockets(sockets),
             Err(_) => Reply::Unsupported,
         };
-        stream.write_all(&control::encode(&reply)?).await?;
+        stream.write_all(&encode_line(&reply)?).await?;
     }
 }
 

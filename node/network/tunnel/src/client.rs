@@ -1,8 +1,7 @@
 //! Starts and stops the tunnel's process, and sends it requests.
 
 use std::ffi::OsString;
-use std::io::{self, BufReader, Write as _};
-use std::os::unix::net::UnixStream;
+use std::io;
 use std::path::Path;
 
 use crate::Error;
@@ -11,15 +10,15 @@ use crate::control::{self, Request, Summary};
 /// A connection to the process.
 #[derive(Debug)]
 pub(crate) struct Client {
-    stream: BufReader<UnixStream>,
+    connection: dunlin_daemon::Client,
     version: u32,
 }
 
 impl Client {
     pub(crate) fn connect(directory: &Path) -> io::Result<Self> {
-        let mut stream = BufReader::new(dunlin_daemon::connect(directory)?);
-        let version = control::parse_greeting(&control::read_message(&mut stream)?)?;
-        Ok(Self { stream, version })
+        let mut connection = dunlin_daemon::Client::connect(directory)?;
+        let version = control::parse_greeting(&connection.exchange(b"", control::read_message)?)?;
+        Ok(Self { connection, version })
     }
 
     pub(crate) const fn ignores_knocks(&self) -> bool {
@@ -34,16 +33,7 @@ impl Client {
     }
 
     pub(crate) fn request(&mut self, request: &Request) -> io::Result<String> {
-        let mut exchange = || {
-            self.stream.get_mut().write_all((request.encode() + "\n").as_bytes())?;
-            control::read_message(&mut self.stream)
-        };
-        let reply = exchange();
-        if reply.is_err() {
-            // Close the connection, so that a late reply is not mistaken for the reply to the next request.
-            let _ = self.stream.get_ref().shutdown(std::net::Shutdown::Both);
-        }
-        control::parse_reply(reply?)
+        control::parse_reply(self.connection.exchange((request.encode() + "\n").as_bytes(), control::read_message)?)
     }
 
     pub(crate) fn describe(&mut self) -> io::Result<Option<Summary>> {

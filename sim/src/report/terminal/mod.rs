@@ -18,9 +18,9 @@ const MAX_LINES: usize = 12;
 /// The maximum number of broken promises shown.
 const MAX_VIOLATIONS: usize = 3;
 
-/// Draws the content of a `report.json` as text. `format_bytes` formats a size.
+/// Draws the content of a `report.json` as text.
 #[must_use]
-pub fn view(report: &Value, has_colour: bool, format_bytes: fn(u64) -> String) -> String {
+pub fn view(report: &Value, has_colour: bool) -> String {
     let report: Document<'_> = try_read(report).unwrap_or_else(|e| unreachable!("every value is accepted: {e}"));
     let shown = report.runs.iter().find(|run| run.seed == report.shown_seed).or_else(|| report.runs.first());
     let end = shown.map_or(1.0, |run| run.simulated_s.max(1e-3));
@@ -32,7 +32,7 @@ pub fn view(report: &Value, has_colour: bool, format_bytes: fn(u64) -> String) -
     plots::divergence(&mut page);
     events::accusations(&mut page);
     events::failovers(&mut page);
-    plots::traffic(&mut page, format_bytes);
+    plots::traffic(&mut page);
     plots::placements(&mut page);
     page.text
 }
@@ -148,7 +148,7 @@ fn violations(page: &mut Page<'_>) {
         // A report of the first version has only `detail`, which includes seed, time and command.
         let what = if violation.what.is_empty() { &violation.detail } else { &violation.what };
         let again = violation.again.as_deref().unwrap_or_default();
-        for line in wrap(what, WIDTH - 4).iter().chain(&wrap(again, WIDTH - 4)) {
+        for line in wrap(what, WIDTH - 4).iter().chain(&wrap(again, WIDTH - 4)).filter(|line| !line.is_empty()) {
             page.line(&format!("    {line}"));
         }
     }
@@ -189,18 +189,9 @@ fn bar(share: f64, columns: usize) -> String {
     format!("{}{rest}", "█".repeat(eighths / 8))
 }
 
-/// Wraps text between words at `most` characters, and splits longer words.
+/// Wraps a report's text at `most` columns. Control characters become spaces, since a saved report may have any.
 fn wrap(text: &str, most: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    let letters = text.split_whitespace().map(|word| word.chars().filter(|c| !c.is_control()).collect::<Vec<_>>());
-    let words = letters.flat_map(|word| word.chunks(most.max(1)).map(String::from_iter).collect::<Vec<_>>());
-    for word in words {
-        match lines.last_mut().filter(|line| line.chars().count() + 1 + word.chars().count() <= most) {
-            Some(line) => *line = format!("{line} {word}"),
-            None => lines.push(word),
-        }
-    }
-    lines
+    dunlin_core::text::wrap(&text.replace(char::is_control, " "), most).into_iter().map(String::from).collect()
 }
 
 #[cfg(test)]
@@ -208,10 +199,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    fn view(report: &Value, has_colour: bool) -> String {
-        super::view(report, has_colour, |bytes| bytes.to_string())
-    }
 
     #[test]
     fn unfinished_failover_is_slowest_and_shows_full_reason() {

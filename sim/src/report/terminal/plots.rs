@@ -6,6 +6,8 @@
     reason = "samples are scaled to a few columns"
 )]
 
+use dunlin_core::text::bytes;
+
 use super::{MAX_LINES, Page, WIDTH, bar, cut, seconds};
 use crate::report::document::StayJson;
 
@@ -92,7 +94,7 @@ fn state_strip(letters: &str) -> String {
     parts.map(|part| worst(part).map_or('·', |letter| if letter == 'x' { '█' } else { ' ' })).collect()
 }
 
-pub(super) fn traffic(page: &mut Page<'_>, format_bytes: fn(u64) -> String) {
+pub(super) fn traffic(page: &mut Page<'_>) {
     let series = &page.report.series;
     let nodes = f64::from(page.shown.map_or(1, |run| run.nodes.max(1)));
     let kinds = [
@@ -114,7 +116,7 @@ pub(super) fn traffic(page: &mut Page<'_>, format_bytes: fn(u64) -> String) {
         let peak = rates.iter().copied().fold(1.0, f64::max);
         let course = downsample(&rates, f64::max);
         let course = blocks(course.chunks(2).map(|pair| pair.iter().copied().fold(0.0, f64::max) / peak));
-        let rate = format_bytes(mean(&rates).round().clamp(0.0, 1e15) as u64);
+        let rate = bytes(mean(&rates).round().clamp(0.0, 1e15) as u64);
         page.line(&format!("  {name:<9}{rate:>10}/s {:>4.0}%  {:<15} {course}", share * 100.0, bar(share, 14)));
     }
 }

@@ -3,19 +3,15 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
-use std::time::Duration;
 
 use dunlin_api::{CheckRow, Verdict};
-use dunlin_dns::covers;
+use dunlin_dns::{Lookup, LookupType, covers, look_up_at_node};
 use dunlin_drivers::resolv_conf;
 use dunlin_drivers::resolvers::is_ours;
-use tokio::net::UdpSocket;
 
 use super::check;
 use crate::dns::host_resolver::STUBS;
 
-/// Timeout for a DNS query.
-const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The folders with the settings of systemd-resolved (resolved.conf(5)).
 const RESOLVED: [&str; 3] = ["/etc/systemd", "/run/systemd", "/usr/lib/systemd"];
 /// The name of dunlin's drop-in file for systemd-resolved.
@@ -42,15 +38,11 @@ pub(super) fn check_loops(looping: u64) -> Option<CheckRow> {
 }
 
 async fn ask_soa(listen: SocketAddr, zone: &str) -> Result<(), String> {
-    let answer = exchange(listen, &query(zone, SOA)).await?;
-    match answer.as_slice() {
-        // RFC 1035 section 4.1.1: the query's id, the response bit, code 0, and at least one answer.
-        [0x64, 0x75, flags, code, _, _, high, low, ..] if flags & 0x80 != 0 => match (code & 0x0f, high | low) {
-            (0, 1..) => Ok(()),
-            (0, 0) => Err("it has no SOA record of the zone".to_owned()),
-            (code, _) => Err(format!("it answers with code {code}")),
-        },
-        _ => Err("its reply is not a DNS answer".to_owned()),
+    match look_up_at_node(from_here(listen), zone, LookupType::Soa).await {
+        Some(Lookup { code: 0, has_answer: true, .. }) => Ok(()),
+        Some(Lookup { code: 0, .. }) => Err("it has no SOA record of the zone".to_owned()),
+        Some(Lookup { code, .. }) => Err(format!("it answers with code {code}")),
+        None => Err("no answer".to_owned()),
     }
 }
 
@@ -65,11 +57,9 @@ pub(crate) enum Serves {
 
 /// Probes a server, and returns which names it serves. None unless the zone's TXT record there names this cluster.
 pub(crate) async fn ask_for_cluster(listen: SocketAddr, zone: &str, cluster: &str) -> Option<Serves> {
-    let answer = exchange(listen, &query(zone, TXT)).await.ok()?;
-    let [0x64, 0x75, _, flags, rest @ ..] = answer.as_slice() else { return None };
-    let is_ours = rest.windows(cluster.len().max(1)).any(|part| part == cluster.as_bytes());
-    // RA, "recursion available" (RFC 1035 section 4.1.1).
-    is_ours.then_some(if flags & 0x80 == 0 { Serves::Zone } else { Serves::All })
+    let answer = look_up_at_node(from_here(listen), zone, LookupType::Txt).await?;
+    let is_ours = answer.texts.iter().any(|text| text.contains(cluster));
+    is_ours.then_some(if answer.is_recursive { Serves::All } else { Serves::Zone })
 }
 
 /// The address at which this host reaches a local server that listens on `listen`.
@@ -80,37 +70,6 @@ fn from_here(listen: SocketAddr) -> SocketAddr {
         ip => ip,
     };
     SocketAddr::new(ip, listen.port())
-}
-
-async fn exchange(listen: SocketAddr, query: &[u8]) -> Result<Vec<u8>, String> {
-    let to = from_here(listen);
-    let here: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let exchange = async {
-        let socket = UdpSocket::bind((here, 0)).await?;
-        socket.connect(to).await?;
-        socket.send(query).await?;
-        let mut answer = [0; 512];
-        let length = socket.recv(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer.get(..length).map(<[u8]>::to_vec).unwrap_or_default())
-    };
-    let answer = tokio::time::timeout(DNS_TIMEOUT, exchange).await.map_err(|_| "no answer".to_owned())?;
-    answer.map_err(|e| e.to_string())
-}
-
-/// RFC 1035 section 3.2.2.
-const SOA: u8 = 6;
-const TXT: u8 = 16;
-
-/// Builds a query with one question of this type, class IN (RFC 1035 section 4.1).
-fn query(zone: &str, kind: u8) -> Vec<u8> {
-    // Set "recursion desired", because resolvers forward the zone only then.
-    let mut query = vec![0x64, 0x75, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in zone.split('.').filter(|label| !label.is_empty()) {
-        query.push(u8::try_from(label.len()).unwrap_or(0));
-        query.extend_from_slice(label.as_bytes());
-    }
-    query.extend_from_slice(&[0, 0, kind, 0, 1]);
-    query
 }
 
 /// The concatenated configuration files of systemd-resolved, except dunlin's own.

@@ -6,10 +6,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{BackupTransfer, ListBackupTransfers};
+use dunlin_core::text::bytes;
 use parking_lot::Mutex;
 
 use crate::client::Client;
-use crate::render::bytes;
 use crate::render::progress::with_progress;
 use crate::render::table::cell;
 

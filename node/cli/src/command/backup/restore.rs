@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use dunlin_api::{BackupRestore, ListBackupTargets, ListMoves, RestoreBackup, RestoreBackupBody};
 use dunlin_core::data::backup::summary::shorten_id;
+use dunlin_core::text::bytes;
 
 use super::progress::{POLL, with_traffic};
 use super::{LONG_TIMEOUT, SHORT_TIMEOUT, locate, remark};
@@ -49,7 +50,7 @@ pub(super) fn run(client: &Client, args: &args::BackupRestore) -> CommandResult 
 
     let body = RestoreBackupBody { backup: Some(plan.backup.id), nodes: plan.nodes, dry_run: false, ..body };
     let before = body.volume.as_ref().map(|name| volume_move::find_home(client, name)).transpose()?.flatten();
-    let title = format!("restoring {} of data", render::bytes(plan.data.iter().map(|data| data.bytes).sum()));
+    let title = format!("restoring {} of data", bytes(plan.data.iter().map(|data| data.bytes).sum()));
     let result = with_traffic(client, &body.location.target, &title, || fetch(client, &body))?;
     if let Some((order, before)) = result.order.as_ref().zip(before) {
         volume_move::wait_for_restore(client, &before, order)?;
@@ -110,7 +111,7 @@ fn print_plan(plan: &BackupRestore, is_empty: bool) -> Result<(), Failure> {
     lines.extend(plan.images.iter().map(|image| format!("  image    {image}")));
     for data in &plan.data {
         let node = data.node.as_deref().unwrap_or_default();
-        let details = format!("{}, {} old", render::bytes(data.bytes), render::age(data.at_ms));
+        let details = format!("{}, {} old", bytes(data.bytes), render::age(data.at_ms));
         lines.push(format!("  data     {} on {node} ({details})", data.volumes.join(", ")));
     }
     lines.extend(plan.stacks.iter().map(|stack| format!("  stack    {stack}")));

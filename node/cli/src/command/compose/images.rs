@@ -12,7 +12,7 @@ use super::{containers, operation};
 use crate::args::compose::{Build, Form, Pull};
 use crate::command::{build, deploy, exec};
 use crate::failure::{Failure, Kind};
-use crate::render;
+use crate::render::table::size;
 
 pub(super) fn list(stack: &Stack<'_>, form: &Form) -> Result<(), Failure> {
     const COLUMNS: Columns = &[
@@ -41,7 +41,7 @@ pub(super) fn list(stack: &Stack<'_>, form: &Form) -> Result<(), Failure> {
             "Tag": tag,
             "Platform": platform,
             "Size": bytes,
-            "ShownSize": render::bytes(bytes),
+            "ShownSize": size(bytes),
         }));
         ids.insert(digits);
     }

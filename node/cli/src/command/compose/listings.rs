@@ -17,6 +17,7 @@ use crate::client::Client;
 use crate::command::listing::fetch_usage;
 use crate::failure::Failure;
 use crate::render;
+use crate::render::table::size;
 
 /// The pause between two samples of `stats`.
 const STATS_INTERVAL: Duration = Duration::from_secs(2);
@@ -108,7 +109,7 @@ pub(super) fn stats(stack: &Stack<'_>, args: &Stats) -> Result<(), Failure> {
         let describe = |container: &Container| {
             let sample = usage.get(container.id());
             let cpu = sample.map(|sample| format!("{}.{}0%", sample.cpu_milli / 10, sample.cpu_milli % 10));
-            let memory = sample.map(|sample| render::bytes(sample.memory_bytes));
+            let memory = sample.map(|sample| size(sample.memory_bytes));
             json!({
                 "ID": container.id(),
                 "Container": container.id(),

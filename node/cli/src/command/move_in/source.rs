@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use dunlin_compose::Project;
-use dunlin_core::data::deploy::quoted;
 use dunlin_core::text::listed;
+use dunlin_core::text::quoted;
 
 use super::containers::{self, Container};
 use crate::args::{MoveIn, ProjectOptions, StackSource};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Ack, GetStatus, ListAllocations, ListVolumes, RemoveBody, RemoveStack, RemoveVolume, VolumeRow};
-use dunlin_core::data::deploy::quoted;
+use dunlin_core::text::quoted;
 use dunlin_core::view::mounts::is_within;
 
 use super::containers::{self, Container, retry};

@@ -230,7 +230,7 @@ mod tests {
         for (name, cause) in [
             ("gone", "gone: there is no such file"),
             ("latin", "latin: line 2 is not UTF-8, probably Latin-1"),
-            ("wide", "wide: the file is UTF-32"),
+            ("wide", "wide: line 1 has a NUL"),
         ] {
             let found = locate_from(dir.path(), &ProjectOptions::default(), &[("COMPOSE_ENV_FILES", name)]);
             assert!(found.is_err_and(|failure| failure.message().contains(cause)), "{name}");

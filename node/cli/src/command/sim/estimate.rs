@@ -3,7 +3,7 @@
 //! A virtual second of a failure can cost a thousand times as much as one at rest. So no speed says anything about a
 //! seed until its timeline is over and its cluster has settled.
 
-use crate::render;
+use dunlin_core::text::bytes;
 
 /// The fewest real seconds from which a speed is taken.
 const MIN_SAMPLE_S: f64 = 2.0;
@@ -55,8 +55,8 @@ pub(super) fn warn_of_memory(expected: u64, available: u64) -> Option<String> {
     (expected > available).then(|| {
         format!(
             "warning: this run needs about {} of memory, but may use only {}; use fewer nodes or jobs",
-            render::bytes(expected),
-            render::bytes(available)
+            bytes(expected),
+            bytes(available)
         )
     })
 }
@@ -69,7 +69,7 @@ mod tests {
     fn only_a_run_that_exceeds_the_memory_gets_a_warning() {
         assert_eq!(warn_of_memory(3 << 30, 4 << 30), None);
         let warning = warn_of_memory(5 << 30, 4 << 30).expect("a warning");
-        assert!(warning.contains(&format!("about {} of memory", render::bytes(5 << 30))), "{warning}");
+        assert!(warning.contains(&format!("about {} of memory", bytes(5 << 30))), "{warning}");
     }
 
     #[test]

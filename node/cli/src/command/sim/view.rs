@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use dunlin_sim::cli::RunOptions;
+use dunlin_sim::cli::view;
 use serde_json::{Value, json};
 
 use crate::command::{CommandResult, sim};
@@ -70,10 +71,6 @@ pub(in crate::command) fn load_report(what: &str) -> Result<Option<Value>, Failu
     }
     let seed = runs.first().and_then(|run| run.get("seed")).cloned();
     Ok(Some(json!({"runs": runs, "shown_seed": seed})))
-}
-
-fn view(document: &Value, has_colour: bool) -> String {
-    dunlin_sim::cli::view(document, has_colour, render::bytes)
 }
 
 #[cfg(test)]

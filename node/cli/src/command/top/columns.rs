@@ -2,7 +2,7 @@
 
 use dunlin_api::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow, VolumeRow};
 use dunlin_core::query::CopyStatus;
-use dunlin_core::text::{RESTARTING, cpus, problem_name};
+use dunlin_core::text::{RESTARTING, bytes, cpus, problem_name};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{Phase, ServiceKind};
 
@@ -11,9 +11,9 @@ use super::list::{Item, Tab};
 use super::text::{Cell, Clock, Tone, bar, count, fraction, gauge, percent, plain, state};
 use crate::command::listing;
 use crate::command::volume::describe_copy;
+use crate::render;
 use crate::render::replica;
-use crate::render::table::{or_empty, short_id};
-use crate::render::{self, bytes};
+use crate::render::table::{self, or_empty, short_id};
 
 /// The headings of a list. The last column takes the remaining width.
 pub(super) const fn headings(topic: Tab) -> &'static [&'static str] {
@@ -145,7 +145,7 @@ fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Cell
         plain(clock.age(row.since_ms)),
         if row.restarts == 0 { Tone::Plain } else { Tone::Warning }.cell(row.restarts.to_string()),
         plain(usage.map_or_else(String::new, |usage| cpu_percent(usage.cpu_milli))),
-        plain(usage.map_or_else(String::new, |usage| bytes(usage.memory_bytes))),
+        plain(usage.map_or_else(String::new, |usage| table::size(usage.memory_bytes))),
         plain(row.endpoint.join(",")),
         plain(replica::detail(row, clock.now_ms)),
     ]

@@ -1,7 +1,7 @@
 //! The page that `d` opens: a subject's problems first, then its fields, its rollout or placement, and its events.
 
 use dunlin_api::{AllocationRow, Explained, NodeRow, RolloutRow, ServiceRow, StackRow};
-use dunlin_core::text::cpus;
+use dunlin_core::text::{bytes, cpus};
 use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::Phase;
 
@@ -11,8 +11,8 @@ use super::list::natural_key;
 use super::page::{PageLine, add_section, align, field};
 use super::text::{Cell, Clock, Tone, bar, fraction, percent, plain, state};
 use crate::command::{listing, locations, placement};
+use crate::render;
 use crate::render::table::{or_empty, short_id, yes_no};
-use crate::render::{self, bytes};
 
 /// The most events, nodes or replicas in a section. The lists show all.
 const MAX_SECTION_ROWS: usize = 20;

@@ -2,6 +2,7 @@
 //!
 //! The colours are the terminal's own 16, so they suit dark and light themes.
 
+use dunlin_core::text::wrap;
 use ratatui::Frame;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -13,7 +14,7 @@ use super::columns::{self, OPTIONAL};
 use super::list::{ListView, Order, TABS, Tab, tab_of};
 use super::log_view::{LABEL_RULE, LogView, Run};
 use super::page::Content;
-use super::text::{Cell, Clock, Tone, count, fraction, width, wrap};
+use super::text::{Cell, Clock, Tone, count, fraction, width};
 use crate::command::logs::follower::LineKind;
 use crate::command::logs::plain::to_plain_text;
 
@@ -148,7 +149,7 @@ impl Painter {
         let last = rows.get(list.cursor - list.offset).and_then(|row| row.last()).filter(|_| list.topic != Tab::Nodes);
         if let Some(cut) = last.filter(|cell| widths.last().is_some_and(|max| width(&cell.text) > *max)) {
             for (y, part) in (height.min(rows.len() + 1)..height + PREVIEW_ROWS).zip(wrap(&cut.text, app.columns())) {
-                Pen::new(buffer, BODY_TOP + 1 + y).text(cut.tone, part);
+                Pen::new(buffer, BODY_TOP + 1 + y).text(cut.tone, &part);
             }
         }
     }
@@ -269,9 +270,9 @@ fn draw_logs(buffer: &mut Buffer, logs: &LogView, app: &App) {
     if rows.is_empty() {
         Pen::new(buffer, BODY_TOP + 1).text(Tone::Faint, logs.explain_emptiness());
     }
-    for (y, (line, offset, part)) in (BODY_TOP..).zip(rows) {
+    for (y, (line, index, part)) in (BODY_TOP..).zip(rows) {
         let mut pen = Pen::new(buffer, y);
-        if offset == 0 {
+        if index == 0 {
             if let Some(time) = line.at_ms.filter(|_| logs.shows_times).map(crate::render::clock) {
                 pen.text(Tone::Faint, time.split(['T', 'Z']).nth(1).unwrap_or_default());
             }
@@ -287,7 +288,7 @@ fn draw_logs(buffer: &mut Buffer, logs: &LogView, app: &App) {
             LineKind::Error => Tone::Bad,
         };
         let mut written = 0;
-        let mut found = logs.filter.find_in(part);
+        let mut found = logs.filter.find_in(&part);
         found.sort_by_key(|range| range.start);
         for range in found {
             let start = range.start.max(written);

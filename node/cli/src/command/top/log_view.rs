@@ -1,12 +1,14 @@
 //! The merged logs of a subject: which allocations to read, a bounded buffer of their lines, and the scroll position.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use dunlin_api::PastAllocationRow;
+use dunlin_core::text::wrap;
 
 use super::cluster::{Cluster, Subject, Target};
-use super::text::{Filter, count, width, wrap};
+use super::text::{Filter, count, width};
 use crate::command::logs::follower::{LineKind, LogLine, LogSource, MAX_SOURCES};
 
 /// The most lines that are kept. Older ones are dropped.
@@ -175,15 +177,11 @@ impl LogView {
         self.bottom = if is_at_end { None } else { self.matching.get(end.saturating_sub(1)).copied() };
     }
 
-    /// The rows of the window from the top. Each has its line and its part of the text, as a byte offset and the text.
-    pub(super) fn visible(&self, columns: usize, height: usize) -> Vec<(&Line, usize, &str)> {
+    /// The rows of the window from the top. Each has its line, its index among that line's rows, and its text.
+    pub(super) fn visible(&self, columns: usize, height: usize) -> Vec<(&Line, usize, Cow<'_, str>)> {
         let upwards = self.matching.range(..self.end(columns, height)).rev().filter_map(|place| self.lines.get(place));
         let rows = upwards.flat_map(|line| {
-            let mut offset = line.text.len();
-            self.rows(line, columns).into_iter().rev().map(move |part| {
-                offset -= part.len();
-                (line, offset, part)
-            })
+            self.rows(line, columns).into_iter().enumerate().rev().map(move |(index, part)| (line, index, part))
         });
         let mut rows: Vec<_> = rows.take(height).collect();
         rows.reverse();
@@ -208,9 +206,9 @@ impl LogView {
         fitting.count()
     }
 
-    fn rows<'a>(&self, line: &'a Line, columns: usize) -> Vec<&'a str> {
+    fn rows<'a>(&self, line: &'a Line, columns: usize) -> Vec<Cow<'a, str>> {
         let room = columns.saturating_sub(self.time_width() + self.label_width);
-        if self.is_wrapped { wrap(&line.text, room) } else { vec![&line.text] }
+        if self.is_wrapped { wrap(&line.text, room) } else { vec![Cow::Borrowed(&line.text)] }
     }
 
     /// The numbers of logs and lines, for the title.

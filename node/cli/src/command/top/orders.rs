@@ -7,12 +7,13 @@ use dunlin_api::{
     RestartServices, RestoreBody, RolloutBody, RolloutWord, RunNow, ScaleBody, ScaleService, StartBody, StartMove,
     StartRestore, StartServices, StopBody, StopServices, WrittenBody,
 };
+use dunlin_core::text::bytes;
 
 use super::text::{Cell, Tone};
 use crate::client::Client;
 use crate::command::write::describe_durability;
 use crate::failure::Failure;
-use crate::render::{bytes, clock, span};
+use crate::render::{clock, span};
 
 /// A change of a service, a node or a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]

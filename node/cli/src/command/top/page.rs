@@ -1,10 +1,11 @@
 //! A page of text that scrolls: the help, the details of a subject, or the result of a what-if.
 
 use dunlin_api::Explained;
+use dunlin_core::text::wrap;
 
 use super::cluster::{Cluster, Target};
 use super::details;
-use super::text::{Cell, Clock, Filter, Tone, width, wrap};
+use super::text::{Cell, Clock, Filter, Tone, width};
 
 /// A line of a page. Its last cell wraps.
 pub(super) type PageLine = Vec<Cell>;

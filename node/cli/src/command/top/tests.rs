@@ -540,7 +540,7 @@ fn move_offers_the_standby_first_and_restore_describes_the_point() {
     viewer.press("nB");
     let history = json!({"points": [{"at_ms": START_MS - 7_200_000, "kind": "saved", "bytes": 177}]});
     viewer.input(Input::Reply(Reply::History("shop_data".to_owned(), Ok(read_lenient(&history)))));
-    viewer.assert_shows(&["Restore shop_data to 06:00:00Z (2h ago), on request, 177B? [y/N]"]);
+    viewer.assert_shows(&["Restore shop_data to 06:00:00Z (2h ago), on request, 177 B? [y/N]"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The text that views are made of: cells with a tone, ages, bars, filters and line wrapping.
+//! The text that views are made of: cells with a tone, ages, bars and filters.
 
 use dunlin_api::{AllocationRow, EventRow, ProblemRow, RolloutRow, ServiceRow};
 use dunlin_core::contract::Severity;
@@ -201,38 +201,9 @@ pub(super) fn width(text: &str) -> usize {
     if text.is_ascii() { text.len() } else { Span::raw(text).width() }
 }
 
-/// Splits text into at least one row of at most `max` columns, after a space where there is one. Nothing is dropped.
-pub(super) fn wrap(text: &str, max: usize) -> Vec<&str> {
-    let mut rows = Vec::new();
-    let mut rest = text;
-    loop {
-        let mut used = 0;
-        let overflow = rest.char_indices().find(|(at, character)| {
-            used += width(character.encode_utf8(&mut [0; 4]));
-            used > max && *at > 0
-        });
-        let Some((end, _)) = overflow else {
-            rows.push(rest);
-            return rows;
-        };
-        let (row, after) = rest.split_at(rest[..end].rfind(' ').map_or(end, |space| space + 1));
-        rows.push(row);
-        rest = after;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn wrap_breaks_after_spaces_and_counts_wide_characters() {
-        assert_eq!(wrap("no room on nodes", 9), ["no room ", "on nodes"]);
-        assert_eq!(wrap("abcdefg", 3), ["abc", "def", "g"]);
-        assert_eq!(wrap("日本語", 4), ["日本", "語"]);
-        assert_eq!(wrap("ab", 0), ["a", "b"]);
-        assert_eq!(wrap("", 5), [""]);
-    }
 
     #[test]
     fn filter_needs_all_words_and_lacks_negated_ones() {

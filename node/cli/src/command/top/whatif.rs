@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{AllocationRow, Move, NodeRow, Supposed};
 use dunlin_core::query::ask::{DataAction, ReplicaAction};
-use dunlin_core::text::cpus;
+use dunlin_core::text::{bytes, cpus};
 
 use super::cluster::Cluster;
 use super::list::natural_key;
 use super::page::{PageLine, add_section, align};
 use super::text::{Cell, Tone, bar, count, percent, plain};
 use crate::command::placement::describe_data;
-use crate::render::bytes;
 
 /// A change of a node's load.
 #[derive(Clone, Copy, Default)]

@@ -41,7 +41,7 @@ use dunlin_gossip::model::{FileTree, Home, Service, ServiceName, StackName, Volu
 use dunlin_gossip::wire::codec;
 pub use facts::{Cluster, Container, FoundHome, Inquiry, Occasion, RenamedMount, Report, Survey, copy_name};
 pub use found_images::keep_images;
-pub use notes::{Note, check_home, quoted};
+pub use notes::{Note, check_home};
 pub use obstacles::Obstacle;
 pub use paths::SQLITE;
 pub use paths::portable::may_ship_unasked;

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -16,7 +16,7 @@ use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle};
 use crate::contract::Message;
 use crate::contract::paths::{Kind, LocalPath, SlowFile};
-use crate::text::listed;
+use crate::text::{listed, quoted};
 use crate::view::mounts::{binds, is_cache, is_cache_folder, mount_at, shipped_files};
 
 /// File extensions that make a missing path look like a file.
@@ -316,13 +316,6 @@ pub fn check_home(volume: &VolumeName, node: String, needs_data: bool, report: O
 /// Names the node that has some data, or says that each node has its own.
 pub(super) fn place(node: &Option<String>) -> &str {
     node.as_deref().unwrap_or("the nodes")
-}
-
-/// Quotes a word for a shell, if necessary.
-#[must_use]
-pub fn quoted(word: &str) -> String {
-    let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
-    if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 impl ComposeProject {

@@ -10,11 +10,12 @@ use dunlin_gossip::limits::{MAX_FOLDER, MAX_SPEC};
 use dunlin_gossip::model::{ServiceKey, VolumeName};
 
 use super::facts::{Cluster, RenamedMount, Survey};
-use super::notes::{ComposeProject, place, quoted};
+use super::notes::{ComposeProject, place};
 use super::paths::Treatment;
 use crate::contract::{Message, Rejection, VolumeRejection};
 use crate::images::stored::MAX_STORED_FILES;
 use crate::text::listed;
+use crate::text::quoted;
 
 /// Why a deploy is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]

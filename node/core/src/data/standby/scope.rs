@@ -13,8 +13,8 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, NodeHeader, Protection, ProtectionLevel, VolumeName};
 
-use crate::data::deploy::quoted;
 use crate::exposure::is_private;
+use crate::text::quoted;
 use crate::view::View;
 use crate::view::headers::{header_of, is_older, live_headers};
 

@@ -1,11 +1,10 @@
 //! Asks DNS for the aliases of a challenge's name, for its zone's servers, and for the record at each of them.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::{Name, RData, RecordType};
+use dunlin_dns::{BlockingClient, format_name};
+use hickory_proto::rr::{RData, RecordType};
 
 use super::list_ancestors;
 
@@ -28,14 +27,21 @@ impl Resolver {
 
     /// The records of exactly this name and type.
     fn look_up(&self, name: &str, kind: RecordType) -> Vec<RData> {
-        let answers =
-            self.0.iter().find_map(|server| ask(*server, name, kind).ok()).into_iter().flat_map(|it| it.answers);
-        answers.filter(|it| it.record_type() == kind && to_text(&it.name) == name).map(|record| record.data).collect()
+        let answers = self
+            .0
+            .iter()
+            .find_map(|server| client_of(*server).ask(name, kind).ok())
+            .into_iter()
+            .flat_map(|it| it.answers);
+        answers
+            .filter(|it| it.record_type() == kind && format_name(&it.name) == name)
+            .map(|record| record.data)
+            .collect()
     }
 
     fn find_alias(&self, name: &str) -> Option<String> {
         self.look_up(name, RecordType::CNAME).into_iter().find_map(|data| match data {
-            RData::CNAME(target) => Some(to_text(&target.0)),
+            RData::CNAME(target) => Some(format_name(&target.0)),
             _ => None,
         })
     }
@@ -52,7 +58,7 @@ impl Resolver {
         let addresses = names.into_iter().flatten().take(MAX_STEPS).filter_map(|data| {
             let RData::NS(server) = data else { return None };
             let mut kinds = [RecordType::A, RecordType::AAAA].into_iter();
-            kinds.find_map(|kind| self.look_up(&to_text(&server.0), kind).first()?.ip_addr())
+            kinds.find_map(|kind| self.look_up(&format_name(&server.0), kind).first()?.ip_addr())
         });
         addresses.map(|address| (address, PORT).into()).collect()
     }
@@ -60,52 +66,10 @@ impl Resolver {
 
 /// True if a server has the TXT record. `None` if it does not answer.
 pub(super) fn has_text(server: SocketAddr, name: &str, value: &str) -> Option<bool> {
-    let answer = ask(server, name, RecordType::TXT).ok()?;
+    let answer = client_of(server).ask(name, RecordType::TXT).ok()?;
     Some(answer.answers.iter().any(|it| matches!(&it.data, RData::TXT(text) if text.to_string() == value)))
 }
 
-fn to_text(name: &Name) -> String {
-    name.to_lowercase().to_ascii().trim_end_matches('.').to_owned()
-}
-
-pub(super) fn parse_name(name: &str) -> io::Result<Name> {
-    Name::from_ascii(format!("{name}.")).map_err(io::Error::other)
-}
-
-pub(super) fn ask(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Message> {
-    let mut question = Message::query();
-    question.metadata.recursion_desired = true;
-    question.add_query(Query::query(parse_name(name)?, kind));
-    let bytes = question.to_vec().map_err(io::Error::other)?;
-    match exchange_datagram(server, &bytes) {
-        Ok(answer) if answer.id == question.id && !answer.truncation => Ok(answer),
-        Ok(_) | Err(_) => exchange_over_tcp(server, &bytes),
-    }
-}
-
-fn exchange_datagram(server: SocketAddr, message: &[u8]) -> io::Result<Message> {
-    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.connect(server)?;
-    socket.send(message)?;
-    let mut answer = [0; 4_096];
-    let length = socket.recv(&mut answer)?;
-    Message::from_vec(&answer[..length]).map_err(io::Error::other)
-}
-
-pub(super) fn exchange_over_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Message> {
-    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(&with_length(message))?;
-    let mut length = [0; 2];
-    stream.read_exact(&mut length)?;
-    let mut answer = vec![0; u16::from_be_bytes(length).into()];
-    stream.read_exact(&mut answer)?;
-    Message::from_vec(&answer).map_err(io::Error::other)
-}
-
-/// Puts the length of at most 64 KiB before them.
-pub(super) fn with_length(bytes: &[u8]) -> Vec<u8> {
-    [&(bytes.len() as u16).to_be_bytes(), bytes].concat()
+pub(super) const fn client_of(server: SocketAddr) -> BlockingClient {
+    BlockingClient { server, timeout: TIMEOUT }
 }

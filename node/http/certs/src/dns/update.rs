@@ -6,6 +6,7 @@ use std::io;
 use std::net::ToSocketAddrs as _;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use dunlin_dns::parse_name;
 use dunlin_routes::HostName;
 use hickory_proto::op::{Message, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::TXT;
@@ -14,7 +15,7 @@ use hickory_proto::serialize::binary::BinEncodable as _;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use super::lookup::{PORT, ask, exchange_over_tcp, parse_name, with_length};
+use super::lookup::{PORT, client_of};
 use super::{Action, TTL, fail, list_ancestors};
 use crate::Failure;
 
@@ -64,12 +65,12 @@ impl Updater {
     fn send(&self, action: Action, name: &str, value: &str) -> io::Result<ResponseCode> {
         let mut addresses =
             self.server.to_socket_addrs().or_else(|_| (self.server.as_str(), PORT).to_socket_addrs())?;
-        let server = addresses.next().ok_or(io::ErrorKind::NotFound)?;
+        let client = client_of(addresses.next().ok_or(io::ErrorKind::NotFound)?);
         let mut update = Message::query();
         update.metadata.op_code = OpCode::Update;
         for zone in list_ancestors(name) {
             let apex = parse_name(zone)?;
-            let answers = ask(server, zone, RecordType::SOA)?.answers;
+            let answers = client.ask(zone, RecordType::SOA)?.answers;
             if answers.iter().any(|record| record.record_type() == RecordType::SOA && record.name == apex) {
                 update.add_query(Query::query(apex, RecordType::SOA));
                 break;
@@ -85,7 +86,7 @@ impl Updater {
             record.ttl = 0;
         }
         update.add_authority(record);
-        Ok(exchange_over_tcp(server, &self.sign(&update)?)?.response_code)
+        Ok(client.exchange_over_tcp(&self.sign(&update)?)?.response_code)
     }
 
     fn sign(&self, update: &Message) -> io::Result<Vec<u8>> {
@@ -105,4 +106,9 @@ impl Updater {
         message[LOW_BYTE_OF_ADDITIONAL_COUNT] = 1;
         Ok([&message[..], &key_name, TYPE_TSIG, CLASS_ANY_AND_NO_TTL, &with_length(&data)].concat())
     }
+}
+
+/// Puts the length of at most 64 KiB before them.
+fn with_length(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as u16).to_be_bytes(), bytes].concat()
 }

@@ -52,7 +52,7 @@ impl Folder {
         let mut bundle = Bundle::default();
         for file in files.split(' ') {
             let bytes = std::fs::read(self.0.path().join(file)).unwrap();
-            bundle.add_file(&bytes, &String::from_utf8_lossy(&bytes))?;
+            bundle.add_file(&bytes)?;
         }
         bundle.to_pair()?.check(clock::wall())
     }

@@ -1,7 +1,5 @@
 //! How the process starts, is adopted, is replaced and ends.
 
-use std::io::{BufRead as _, BufReader};
-
 use dunlin_test_host::wait;
 
 use super::*;
@@ -95,9 +93,8 @@ fn request_of_a_later_version_is_answered_as_unsupported() {
     in_namespace(|| {
         let fixture = Fixture::new();
         set_route(&mut fixture.client(MARK), Protocol::Tcp, &[]);
-        let mut control = dunlin_daemon::connect(&fixture.directory()).unwrap();
-        control.write_all(b"{\"dance\":{}}\n\"ping\"\n").unwrap();
-        let replies: Vec<String> = BufReader::new(control).lines().take(2).map(Result::unwrap).collect();
-        assert_eq!(replies, [r#""unsupported""#, r#""pong""#]);
+        let mut control = dunlin_daemon::Client::connect(&fixture.directory()).unwrap();
+        assert_eq!(control.ask::<String>(&serde_json::json!({"dance": {}})).unwrap(), "unsupported");
+        assert_eq!(control.ask::<String>(&"ping").unwrap(), "pong");
     });
 }

@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use dunlin_dns::{DnsConfig, DnsServer, Network, Upstream};
+use dunlin_dns::{DnsConfig, DnsServer, Upstream};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceName, Slot, StackName,
@@ -56,7 +56,7 @@ fn start() -> Result<Servers, String> {
     let _inside = runtime.enter();
     let config = || DnsConfig::new(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 0))], "dunlin.internal", "c", Seed(1));
     let mut closed = config();
-    closed.allow = vec!["192.0.2.0/24".parse::<Network>()?];
+    closed.allow = vec!["192.0.2.0/24".parse().expect("a network")];
     let mut forwards = config();
     forwards.forward =
         vec![Upstream { zone: None, address: upstream::start().map_err(|e| e.to_string())?, is_fallback: false }];
