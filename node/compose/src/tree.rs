@@ -361,7 +361,7 @@ impl Builder<'_, '_> {
                 Ok(())
             }
             Event::Alias(id) => self.alias(id, mark),
-            Event::Scalar(text, style, anchor, tag) => self.scalar(&text, style, anchor, tag.as_ref(), mark, &span),
+            Event::Scalar(text, style, anchor, tag) => self.scalar(&text, style, anchor, tag.as_ref(), mark),
             Event::SequenceStart(anchor, tag) => {
                 self.tag(tag.as_ref(), mark, Shape::List);
                 self.open(Open::List { mark, anchor, items: Vec::new() }, mark)
@@ -456,15 +456,12 @@ impl Builder<'_, '_> {
         anchor: usize,
         tag: Option<&Cow<'_, Tag>>,
         mark: Mark,
-        span: &Span,
     ) -> Result<(), Stop> {
         self.charge(Cost { nodes: 1, bytes: text.len(), depth: 1 }, mark)?;
         let is_plain = style == ScalarStyle::Plain;
         let mark = match self.stack.last() {
-            // An empty value has no position of its own, so it uses the position of its key.
-            Some(Open::Map(OpenMap { key: Some(key), .. })) if is_plain && (span.is_empty() || text.is_empty()) => {
-                key.mark
-            }
+            // A message about an empty value points at its key.
+            Some(Open::Map(OpenMap { key: Some(key), .. })) if is_plain && text.is_empty() => key.mark,
             _ => mark,
         };
         let plain = !self.tag(tag, mark, Shape::Scalar) && is_plain;
