@@ -86,6 +86,18 @@ stories! {
             .settle("130s", [])
     }
 
+    /// Each service has one replica, whose memory and own files would not move with it. The new host takes none.
+    only_replica_of_a_service_is_not_rebalanced {
+        (1..=8)
+            .fold(Story::cluster(3).start(Start::Running).rebalance(60), |story, number| {
+                story.service(&format!("{{name: redis{number}, replicas: 1, cpu-milli: 400, memory: 800MiB}}"))
+            })
+            .limits("{shares: 0, surplus-moves: 0}")
+            .at("5s").crash(Crash::Hosts, [1])
+            .at("15s").restart(DiskState::Lost, [1])
+            .settle("90s", [])
+    }
+
     /// A new host takes its share no faster than the `rebalance` rate.
     rebalancing_obeys_its_rate_limit fails_with ShareInOneGo {
         Story::cluster(4)

@@ -202,13 +202,15 @@ impl<'a> Search<'a> {
 
 /// True if a specification allows rebalancing. It excludes jobs and global services, replicas that must not run twice,
 /// binpacked services, services bound to nodes by name or by a volume, and those that opt out.
+///
+/// It also excludes a service's only replica. That may be a Redis, whose memory and own files would stay behind.
 fn allows_moves(spec: &ServiceSpec, mode: Mode) -> bool {
     let is_bound = spec.constraints.iter().any(|constraint| {
         let is_by_name = matches!(constraint.attribute.as_str(), "node.id" | "node.hostname");
         let names = is_by_name && matches!(constraint.op, ConstraintOp::Equal | ConstraintOp::In);
         names || constraint.data().is_some()
     });
-    matches!(mode, Mode::Replicated(_))
+    matches!(mode, Mode::Replicated(2..))
         && spec.prefer == Prefer::Ready
         && spec.placing.strategy != Strategy::Binpack
         && !spec.placing.stays
