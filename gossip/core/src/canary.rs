@@ -200,6 +200,10 @@ bugs! {
     FieldsUnread = "fields-unread",
     /// A wire version declared in an earlier boot stays valid, so a downgraded node gets messages that it cannot read.
     OldBootSpokenTo = "old-boot-spoken-to",
+    /// A peer of a release that is too old counts as a member like any other.
+    OldPeerAccepted = "old-peer-accepted",
+    /// A peer that is too old gets no sync, so a home that was off never learns that its data has another (P12).
+    OldPeerCutOff = "old-peer-cut-off",
     /// An edit keeps only the fields that this version knows and drops the rest (P2).
     EditDropsFields = "edit-drops-fields",
     /// A record that made a handler panic is processed again after the node is rebuilt.

@@ -260,6 +260,13 @@ pub enum GossipEvent {
     },
     /// A peer's admission, addresses or keys changed. The shell updates its table of addresses and keys.
     Peer(Box<PeerChange>),
+    /// A member runs a version that is too old, and is refused. Reported once for each of its boots.
+    TooOld {
+        /// The member.
+        node: NodeId,
+        /// Its name and version.
+        old: crate::engine::OldNode,
+    },
     /// A message for the operator.
     Notice(Notice),
     /// This node's disk is stale: peers know a newer generation, or the cluster has forgotten this node. The replicated

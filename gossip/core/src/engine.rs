@@ -2,8 +2,8 @@
 //!
 //! This file dispatches inputs. `packet` wraps SWIM packets, `frames` handles links, `walks` runs anti-entropy,
 //! `writes` makes records durable before they are visible, `stall` covers a full or hung disk, `lag` measures overload,
-//! `roster` applies roster changes, and `upkeep` dials, syncs and collects garbage. Each call does bounded work: the
-//! rest waits in an inbox for an immediate deadline.
+//! `roster` applies roster changes, `old_peers` refuses old releases, and `upkeep` dials, syncs and collects garbage.
+//! Each call does bounded work: the rest waits in an inbox for an immediate deadline.
 //!
 //! **Order within a call**: the input itself, the inbox, membership's packets and events, one persist request for all
 //! merged records, then frames as credit allows.
@@ -17,6 +17,7 @@ mod config;
 mod frames;
 mod full_copy;
 mod lag;
+mod old_peers;
 mod packet;
 mod roster;
 mod spread;
@@ -40,6 +41,8 @@ use frames::Incoming;
 use full_copy::CopyProgress;
 pub use full_copy::copy_marker;
 use lag::Lag;
+use old_peers::OldPeers;
+pub use old_peers::{OLDEST_PEER, OldNode, TOO_OLD_REMEDY, is_too_old};
 use stall::DiskWatch;
 pub use stall::is_status;
 pub use stats::QueueDepths;
@@ -67,7 +70,7 @@ use crate::state::walk::Part;
 use crate::state::{Merge, State, supersedes};
 use crate::time::{Duration, Instant, Wall};
 use crate::trust::Roster;
-use crate::wire::{Class, Record};
+use crate::wire::{Class, Kind, Record, RecordId};
 
 /// Up to this cluster size, every node links to every other.
 const FULL_MESH: usize = 8;
@@ -184,6 +187,7 @@ pub struct Gossip {
     /// The disk was stale and has been wiped. The engine accepts no records until the next boot.
     disk_wiped: bool,
     wire_stats: WireStats,
+    old_peers: OldPeers,
 }
 
 impl Gossip {
@@ -199,6 +203,8 @@ impl Gossip {
         let me = config.me;
         let seed = seed.split("gossip");
         let has_records = !boot.records.is_empty();
+        let headers = boot.records.iter().map(Record::id).filter(|id| id.kind == Kind::HEADER);
+        let headers: Vec<RecordId> = headers.cloned().collect();
         let (state, roster, ops, needs_copy, downtime) = Self::restore(me, &mut boot, out);
         let (membership, is_shared) = Self::initial_membership(&config, &boot, &roster, has_records, seed, now);
         let mut rng = seed.split("links").rng();
@@ -258,6 +264,7 @@ impl Gossip {
             leaving: roster.is_removed(me),
             disk_wiped: false,
             wire_stats: WireStats::default(),
+            old_peers: OldPeers::new(),
             config,
             state,
             roster,
@@ -266,6 +273,9 @@ impl Gossip {
         if boot.first || needs_copy || engine.has_no_state() {
             engine.catch_up = CatchUp::Copy { from: None };
             engine.state.begin_first_copy();
+        }
+        for id in &headers {
+            engine.follow_version(id, out);
         }
         engine.start(boot.alive.is_empty(), is_shared, out);
         engine.finish(wall, out);
@@ -346,6 +356,7 @@ impl Gossip {
             self.ring_changed = true;
             if state == MemberState::Alive {
                 self.consider_dial(node);
+                self.check_live_member(node, out);
             }
             out.event(GossipEvent::Member { node, state, reason });
         }
@@ -440,6 +451,7 @@ impl Gossip {
         }
         for id in ids {
             self.follow_roster(&id, out);
+            self.follow_version(&id, out);
             out.event(GossipEvent::Changed(id));
         }
         if origin != Origin::Copy && self.should_forward(&record, origin, out) {

@@ -28,6 +28,7 @@ use dunlin_core::contract::{
 use dunlin_core::{Node, query};
 use dunlin_drivers::Drivers;
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
+use dunlin_gossip::engine::TOO_OLD_REMEDY;
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Requester;
 use dunlin_host::clock;
@@ -55,6 +56,7 @@ use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::status::metrics::{self, Measured};
 use crate::upgrade::Upgrader;
+use crate::upgrade::trial::is_on_trial;
 use crate::watchdog::Pulse;
 
 /// A turn that takes longer is logged.
@@ -310,7 +312,12 @@ impl Agent {
             NetEvent::Stale { peer } => return self.on_stale(peer),
             NetEvent::Handover(request) => return self.hand_over(request),
             NetEvent::Request { peer, header, send, recv } => {
-                return peers::ROUTER.dispatch(self, &header, Incoming::new(peer, send, recv));
+                let incoming = Incoming::new(peer, send, recv);
+                if self.node.gossip().refuses(peer) {
+                    tokio::spawn(incoming.refuse(TOO_OLD_REMEDY));
+                    return;
+                }
+                return peers::ROUTER.dispatch(self, &header, incoming);
             }
             NetEvent::Join(attempt) => {
                 let (newcomer, request) = Newcomer::start(attempt);
@@ -502,6 +509,10 @@ impl Agent {
             }
             GossipOutput::Event(GossipEvent::Fatal(text)) => self.end = Some(End::Fatal(text)),
             GossipOutput::Event(GossipEvent::DiskIsStale { newest }) => self.end = Some(End::DiskIsOld(newest)),
+            // The previous binary returns, before this one counts its peers as down and takes their replicas over.
+            GossipOutput::Event(GossipEvent::TooOld { old, .. }) if is_on_trial() => {
+                self.end = Some(End::Fatal(old.to_string()));
+            }
             // The core handles all other events itself.
             GossipOutput::Event(
                 GossipEvent::Changed(_)
@@ -511,6 +522,7 @@ impl Agent {
                 | GossipEvent::DiskStall(_)
                 | GossipEvent::Direct { .. }
                 | GossipEvent::Synced { .. }
+                | GossipEvent::TooOld { .. }
                 | GossipEvent::Notice(_),
             ) => {}
         }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{Base as GossipBase, MemberState};
-use dunlin_gossip::engine::{Gossip, GossipConfig};
+use dunlin_gossip::engine::{Gossip, GossipConfig, is_too_old};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase, Refusal, ReplicaKey, Slot};
 use dunlin_gossip::state::State;
@@ -104,7 +104,14 @@ impl Node {
 
 /// The part of a node's configuration that the gossip engine needs.
 pub(crate) fn gossip_config(config: &NodeConfig) -> GossipConfig {
-    GossipConfig { me: config.me, cluster: config.cluster, wire: config.wire, timing: config.timing, seeds: Vec::new() }
+    GossipConfig {
+        me: config.me,
+        cluster: config.cluster,
+        wire: config.wire,
+        refuses_old_peers: !is_too_old(&config.header.version),
+        timing: config.timing,
+        seeds: Vec::new(),
+    }
 }
 
 impl View {

@@ -447,6 +447,10 @@ impl Node {
                 self.leases.schedule_check(now);
                 out.push(Output::Gossip(GossipOutput::Event(GossipEvent::Peer(change))));
             }
+            GossipEvent::TooOld { node, old } => {
+                self.log.node(node, NodeEvent::TooOld { old: old.clone() });
+                out.push(Output::Gossip(GossipOutput::Event(GossipEvent::TooOld { node, old })));
+            }
             GossipEvent::Notice(notice) => self.log.node(self.me, NodeEvent::GossipNotice { notice }),
             GossipEvent::DiskIsStale { newest } => {
                 self.fail(NodeEvent::StateOutdated, out);

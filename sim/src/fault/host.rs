@@ -30,6 +30,10 @@ impl World {
                 self.report_health(no);
             }
             HostFault::StopEngine | HostFault::StartEngine => {}
+            HostFault::InstallOldRelease | HostFault::InstallNewRelease => {
+                host.has_old_release = how == HostFault::InstallOldRelease;
+                self.faults.count_effect(word);
+            }
             // A pause counts as effective when it delays an event.
             HostFault::Pause(time) | HostFault::Suspend(time) => {
                 host.pause(now, time);

@@ -368,6 +368,10 @@ pub enum HostFault {
     HangDrivers(Nanos),
     /// The drivers drop all commands for this long.
     LoseCommands(Nanos),
+    /// The host's next agents state a version that others refuse.
+    InstallOldRelease,
+    /// The host's next agents state this version again.
+    InstallNewRelease,
 }
 
 impl Action {

@@ -154,6 +154,8 @@ actions! { |network|
     "slow": HostFault { how: HostFault::Slow(times), hosts } => {hosts: TARGET, times: U64};
     "hang-drivers": HostFault { how: HostFault::HangDrivers(time), hosts } => {hosts: TARGET, time: TIME};
     "lose-commands": HostFault { how: HostFault::LoseCommands(time), hosts } => {hosts: TARGET, time: TIME};
+    "install-old-release": HostFault { how: HostFault::InstallOldRelease, hosts } => (hosts: TARGET);
+    "install-new-release": HostFault { how: HostFault::InstallNewRelease, hosts } => (hosts: TARGET);
     "stop-engines": HostFault { how: HostFault::StopEngine, hosts } => (hosts: TARGET);
     "start-engines": HostFault { how: HostFault::StartEngine, hosts } => (hosts: TARGET);
 

@@ -125,6 +125,7 @@ impl World {
                 | GossipEvent::Stored { .. }
                 | GossipEvent::Direct { .. }
                 | GossipEvent::Synced { .. }
+                | GossipEvent::TooOld { .. }
                 | GossipEvent::Peer(_)
                 | GossipEvent::Notice(_),
             ) => {}

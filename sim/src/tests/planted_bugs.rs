@@ -99,7 +99,10 @@ fn write_list(found: BTreeMap<String, Run>) {
 /// - `SyncSkipped` needs a missed push that nothing else repairs. Its story has two hosts and a seed for that.
 /// - `GrantedEpochsForgotten` needs all clocks to be set back by more than ten minutes.
 /// - `SuspicionsIgnoreLag` needs an overload under which the limits on surplus moves do not hold.
-const STORY_ONLY: [Bug; 6] = [
+/// - `OldPeerAccepted` and `OldPeerCutOff` need a host of an old release.
+const STORY_ONLY: [Bug; 8] = [
+    Bug::OldPeerAccepted,
+    Bug::OldPeerCutOff,
     Bug::DrainedStays,
     Bug::ReplacedForgotten,
     Bug::LossUnheeded,

@@ -96,6 +96,8 @@ pub(crate) struct Host {
     pub(crate) rebalance: u32,
     /// The wire version of its agent.
     pub(crate) wire: WireVersion,
+    /// True if its next agent states a version that others refuse.
+    pub(crate) has_old_release: bool,
     pub(crate) disk: Disk,
     pub(crate) processes: Processes,
     pub(crate) network: HostNetwork,
@@ -175,6 +177,7 @@ impl Host {
             timing: scenario.timing(),
             rebalance: scenario.rebalance,
             wire: WireVersion::CURRENT,
+            has_old_release: false,
             disk: Disk::default(),
             is_engine_stopped: false,
             can_notify: !scenario.load.is_empty() || scenario.has_bucket(),
@@ -363,7 +366,7 @@ impl Host {
                 allocatable: self.capacity,
                 drivers: self.drivers(),
                 platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
-                version: format!("0.{}.0", self.wire.0),
+                version: if self.has_old_release { "0.4.0".to_owned() } else { format!("{}.0.0", self.wire.0) },
                 certificate: Default::default(),
                 supply: self.supply.clone(),
                 can_notify: self.can_notify,

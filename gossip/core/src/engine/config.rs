@@ -15,6 +15,8 @@ pub struct GossipConfig {
     pub cluster: ClusterId,
     /// The newest wire version that this node supports.
     pub wire: WireVersion,
+    /// False only for a simulated host that stands for an old release.
+    pub refuses_old_peers: bool,
     /// Periods and timeouts.
     pub timing: Timing,
     /// Members of the roster to contact first.

@@ -100,8 +100,10 @@ impl Next<'_> {
 impl Gossip {
     pub(super) fn on_frame(&mut self, link: LinkId, frame: Frame) {
         let Some(peer) = self.links.get(link).map(|link| link.peer) else { return };
-        self.membership.on_link_contact(self.now, peer);
-        self.last_heard = self.now;
+        if !self.refuses(peer) {
+            self.membership.on_link_contact(self.now, peer);
+            self.last_heard = self.now;
+        }
         match Incoming::open(link, frame, self.config.wire) {
             Ok(incoming) => {
                 self.inbox_bytes += incoming.len();
@@ -212,6 +214,11 @@ impl Gossip {
         if !greeted && !matches!(head, Head::Hello(_) | Head::LeftBehind(_) | Head::Goodbye) {
             return;
         }
+        if matches!(head, Head::Hello(_) | Head::Walk(_) | Head::WalkEnd | Head::CopyRequest | Head::CopyPart(_))
+            && let Some(link) = self.links.get_mut(link)
+        {
+            link.sync_frame_at = self.now;
+        }
         match head {
             Head::Hello(hello) => self.on_hello(wall, link, peer, hello, out),
             Head::LeftBehind(proof) => {
@@ -229,6 +236,8 @@ impl Gossip {
             Head::WalkEnd => self.on_walk_end(link, peer, out),
             Head::CopyRequest => self.serve_copy(link, out),
             Head::CopyPart(last) => self.on_copy_part(link, peer, *last, out),
+            // The list would show its sender as alive.
+            Head::Members(_) if self.links.get(link).is_some_and(|link| self.is_old_link(link)) => {}
             Head::Members(entries) => {
                 out.cost += entries.len() as u64;
                 self.membership.merge_entries(self.now, peer, entries);
@@ -316,6 +325,7 @@ impl Gossip {
             self.on_stale_disk(newest, out);
             return;
         }
+        let is_too_old = self.check_boot(peer, hello.generation, out);
         let stays = self.links.on_hello(self.now, link, hello.generation, out);
         self.trim_tree();
         if !stays {
@@ -334,7 +344,7 @@ impl Gossip {
         self.notify_stale_nodes(out);
         let knows_less = usize::try_from(hello.members).is_ok_and(|known| known < self.membership.alive());
         // When the first hello arrives, only links for acknowledgements are lazy. They get no unrequested list.
-        if hello.members == 0 || (knows_less && !self.tree.is_lazy(link)) {
+        if !is_too_old && (hello.members == 0 || (knows_less && !self.tree.is_lazy(link))) {
             for part in self.membership.entries().chunks(MEMBERS_PART) {
                 self.send_frame(link, FrameClass::Control, frame(Head::Members(part.to_vec())));
             }
@@ -407,6 +417,7 @@ impl Gossip {
                     part.push(record);
                 }
                 let last = copy.len() == 0;
+                link.sync_frame_at = self.now;
                 if last {
                     link.copy = None;
                 }

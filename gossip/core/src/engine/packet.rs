@@ -15,6 +15,7 @@ use crate::contract::{GossipEvent, GossipOutput, GossipOutputs};
 use crate::hash::hash64;
 use crate::id::NodeId;
 use crate::limits::{MAX_PACKET, MAX_WORD};
+use crate::member::sender_generation;
 use crate::time::{Instant, Wall};
 use crate::wire::{Record, WireVersion};
 
@@ -81,6 +82,12 @@ impl Gossip {
             self.wire_stats.unreadable += 1;
             return;
         };
+        if self.old_peers.contains_key(&from) {
+            let boot = if opened.flags & DIRECT == 0 { sender_generation(opened.swim) } else { None };
+            if self.refuses_packet(from, boot, out) {
+                return;
+            }
+        }
         let signed = |wall: Wall| i64::try_from(wall.0).unwrap_or(i64::MAX);
         self.membership.set_offset(from, signed(opened.wall) - signed(wall));
         self.compare_root(opened.root);
@@ -143,7 +150,7 @@ impl Gossip {
     /// dropped. A message may be lost, duplicated or reordered.
     pub fn send_direct(&mut self, wall: Wall, to: NodeId, message: &[u8], out: &mut GossipOutputs) {
         let is_sent = message.len() <= MAX_WORD && self.membership.is_member(to) && !self.disk_wiped && !self.leaving;
-        if !is_sent {
+        if !is_sent || self.is_silenced(to) {
             return;
         }
         let mut packet = self.packet_head(wall, self.version_for(to), DIRECT, message.len());
@@ -170,6 +177,9 @@ impl Gossip {
         // One buffer serves all packets. Most carry no riders.
         let mut riders = Vec::new();
         for send in &sends {
+            if self.is_silenced(send.to) {
+                continue;
+            }
             let Some(swim) = self.membership.outbox.bytes.get(send.range.clone()) else { continue };
             let version = self.version_for(send.to);
             riders.clear();

@@ -167,6 +167,7 @@ impl World {
             me: node(n),
             cluster: ClusterId([9; 16]),
             wire: WireVersion::CURRENT,
+            refuses_old_peers: true,
             timing: self.timing,
             seeds: vec![node(1)],
         };

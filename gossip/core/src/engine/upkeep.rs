@@ -88,6 +88,7 @@ impl Gossip {
             self.dial_unheard(out);
         }
         self.advance_catch_up(out);
+        self.close_old_links(out);
         self.request_member_list();
         self.sync();
         self.notify_stale_nodes(out);

@@ -4,8 +4,6 @@
 //! it into parts and walks those. A returning node walks all parts with one peer before it counts as caught up. Any
 //! other sync covers as many parts as fit in one walk and leaves the rest to the next sync. A lasting difference, such
 //! as tombstones that peers have collected, thus hides no other difference and costs at most one walk per sync.
-//!
-//! A node does not rely on its peer to continue a walk, because older versions do not.
 
 use alloc::vec::Vec;
 

@@ -8,6 +8,7 @@
 use alloc::vec::Vec;
 
 use super::identity::{Boot, SwimId};
+use crate::id::Generation;
 
 /// The size of the longest update in bytes.
 pub(super) const MAX_UPDATE: usize = 27;
@@ -211,6 +212,11 @@ impl Reader<'_> {
             _ => return None,
         })
     }
+}
+
+/// The generation of the boot that has sent a SWIM part.
+pub(crate) fn sender_generation(bytes: &[u8]) -> Option<Generation> {
+    Boot::from_wire(Reader(bytes).short()?).map(Boot::generation)
 }
 
 /// Decodes a SWIM part, with its updates in `updates`. Returns `None` if any of it is malformed.

@@ -35,6 +35,7 @@ pub(crate) use full_list::MemberEntry;
 use health::Health;
 use identity::{Boot, SwimId};
 use message::Update;
+pub(crate) use message::sender_generation;
 use probe::{PendingNacks, Probe, RecentSenders};
 use rumours::Rumours;
 use suspicion::Suspicion;

@@ -50,6 +50,8 @@ pub(crate) struct Link {
     /// The rehearsal frame of the next wire version was sent.
     pub(crate) rehearsed: bool,
     pub(crate) progress: WalkProgress,
+    /// When the last hello, or the last frame of a walk or a full copy, passed.
+    pub(crate) sync_frame_at: Instant,
     /// The unsent records of a full copy that the peer requested.
     pub(crate) copy: Option<vec::IntoIter<Record>>,
     credit: u64,
@@ -159,6 +161,7 @@ impl Links {
             empty: false,
             rehearsed: false,
             progress: WalkProgress::default(),
+            sync_frame_at: now,
             copy: None,
             credit: INITIAL_CREDIT,
             queued: 0,

@@ -20,8 +20,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::engine::TOO_OLD_REMEDY;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ServiceKey, StackName};
+use dunlin_gossip::model::{NodeHeader, ServiceKey, StackName};
 use dunlin_gossip::time::{Duration, Wall};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -167,7 +168,11 @@ fn suggest_doctor(host: &str) -> String {
 pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
     let known = node.view().nodes().get(&id)?;
     let live = known.allocations.values().filter(|alloc| alloc.phase.is_live()).count();
+    let refused = known.stated().filter(|_| node.gossip().refuses(id));
     let (reason, text) = match known.state? {
+        MemberState::Down if let Some(NodeHeader { version, .. }) = refused => {
+            (ProblemReason::NodeDown, format!("last ran dunlin {version}, which is too old; {TOO_OLD_REMEDY}"))
+        }
         MemberState::Down if node.lacks_agent(id) => (
             ProblemReason::NodeDown,
             format!("answers, but its agent does not; {} may still run", count_of(live, "replica")),
@@ -186,7 +191,7 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
         // Two nodes can have one name.
         key: format!("{}:{name}:{id}", reason.code()),
         node: Some(name.clone()),
-        remedy: suggest_doctor(&name),
+        remedy: if refused.is_some() { String::new() } else { suggest_doctor(&name) },
         loss: (reason == ProblemReason::NodeDown).then(|| loss::summarize(node, id)),
         since_ms: node.journal.absent_since(id).map(|since| since.0),
         ..ProblemRow::new(&reason, SubjectKind::Node, name, text)

@@ -36,6 +36,7 @@ mod drains;
 mod jobs;
 mod majority;
 mod membership;
+mod old_releases;
 #[cfg(debug_assertions)]
 mod poison;
 mod priorities;
@@ -55,7 +56,7 @@ type StoryEntry = (&'static str, &'static [Bug], fn() -> Result<(), String>);
 /// Returns the stories of all files.
 #[cfg(debug_assertions)]
 fn all() -> Vec<StoryEntry> {
-    let early = [membership::ALL, disks::ALL, claims::ALL, drains::ALL, majority::ALL, data::ALL];
+    let early = [membership::ALL, disks::ALL, claims::ALL, drains::ALL, majority::ALL, data::ALL, old_releases::ALL];
     let late = [jobs::ALL, crons::ALL, rollouts::ALL, versions::ALL, volumes::ALL, workloads::ALL];
     let last = [poison::ALL, priorities::ALL, shares::ALL, absences::ALL, removal::ALL, writes::ALL];
     early.into_iter().chain(late).chain(last).flatten().copied().collect()

@@ -64,6 +64,7 @@ impl World {
             me: node(n),
             cluster: ClusterId([9; 16]),
             wire: WireVersion::CURRENT,
+            refuses_old_peers: true,
             timing: Timing::default(),
             seeds: Vec::new(),
         };
@@ -91,6 +92,7 @@ fn handover_process_knows_all_members_at_once() {
             me: node(n),
             cluster: ClusterId([9; 16]),
             wire: WireVersion::CURRENT,
+            refuses_old_peers: true,
             timing: Timing::default(),
             seeds: Vec::new(),
         };

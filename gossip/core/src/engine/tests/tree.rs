@@ -188,6 +188,7 @@ fn single_engine(members: u8) -> (Gossip, Vec<GossipOutput>) {
         me: node(1),
         cluster: ClusterId([9; 16]),
         wire: WireVersion::CURRENT,
+        refuses_old_peers: true,
         timing: Timing::default(),
         seeds: Vec::new(),
     };

@@ -4,7 +4,7 @@ use alloc::string::String;
 use core::fmt;
 
 use dunlin_gossip::contract::{Notice, NoticeLevel};
-use dunlin_gossip::engine::WriteError;
+use dunlin_gossip::engine::{OldNode, WriteError};
 use dunlin_gossip::model::{AllocId, HostFault};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -42,6 +42,8 @@ coded_enum! {
         "voters-changed" => VotersChanged { count: usize, version: u64 },
         /// The node could not write a new list of voters.
         "voters-unchanged" => VotersUnchanged { error: WriteError },
+        /// The node runs a version before 0.5.0. It is refused, and counts as down.
+        "version-too-old" => TooOld { old: OldNode },
         /// This version cannot read a record. It passes the record on.
         "record-unreadable" => RecordUnreadable { record: RecordId, version: String },
         /// A record made the agent panic. The node ignores it and passes it on.
@@ -98,6 +100,7 @@ impl NodeEvent {
             | Self::WasStuck { .. }
             | Self::NetworkFailed { .. }
             | Self::NetworkNotRemoved { .. }
+            | Self::TooOld { .. }
             | Self::RecordPoisoned { .. } => NoticeLevel::Error,
         }
     }
@@ -136,6 +139,7 @@ impl fmt::Display for NodeEvent {
                 write!(f, "the number of voting nodes is {count} (list version {version})")
             }
             Self::VotersUnchanged { error } => write!(f, "could not change the voting nodes: {error}"),
+            Self::TooOld { old } => old.fmt(f),
             Self::RecordUnreadable { record, version } => write!(
                 f,
                 "record {record:?} cannot be read by this version ({version}); \

@@ -90,6 +90,7 @@ impl Cluster {
                 me: node(n),
                 cluster: ClusterId([9; 16]),
                 wire,
+                refuses_old_peers: true,
                 timing: Timing::default(),
                 seeds: Vec::new(),
             };
