@@ -1,4 +1,4 @@
-# Turns a disposable machine into three hosts with systemd. `.ci/install` and `.ci/upgrade` source this file.
+# Turns a disposable machine into three hosts with systemd. `.ci/install` sources this file.
 #
 # They run as root on a fresh Debian with systemd, docker.io, systemd-container, busybox-static, nftables, curl, jq and
 # man-db, and need no network. The machine is host 1. Hosts 2 and 3 are systemd-nspawn copies of it without Docker.

@@ -53,12 +53,6 @@ test_twin() { # filter...
   RUST_TEST_THREADS=1 test_on_hosts --ignored --nocapture "$@"
 }
 
-test_upgrade_from() { # commit
-  previous=$(.ci/previous "$1")
-  choose_binary
-  run_tool upgrade "$previous" "$DUNLIN_BINARY"
-}
-
 test_fleet() { # option...
   install_from_debian bind9-dnsutils iproute2
   choose_binary
@@ -136,7 +130,8 @@ step_data() {
   install_from_conda rclone
   install_from_conda minio minio-server
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${data_tests[@]}" \
-    --skip storage::versions:: --skip storage::corpus:: --skip storage::brokers:: --skip storage::twin:: \
+    --skip storage::versions:: --skip storage::refused_release:: \
+    --skip storage::corpus:: --skip storage::brokers:: --skip storage::twin:: \
     --skip storage::move_in::
 }
 
@@ -190,11 +185,11 @@ step_routes() {
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${route_tests[@]}"
 }
 
-# Rented servers and a home behind NAT, as a visitor sees them, and their upgrade from 0.4.0
+# Rented servers and a home behind NAT, as a visitor sees them, and their upgrade from 0.5.0
 step_sites() {
   prepare_hosts
-  DUNLIN_FOURTH_RELEASE=$(.ci/previous 0fa1a865)
-  export DUNLIN_FOURTH_RELEASE
+  DUNLIN_PREVIOUS_RELEASE=$(.ci/previous)
+  export DUNLIN_PREVIOUS_RELEASE
   RUST_TEST_THREADS=1 test_on_hosts --ignored --nocapture sites::
 }
 
@@ -225,26 +220,27 @@ step_kernel() {
 # The exact model of cuts on Debian's Linux 6.12
 step_kernel-6.12() { DUNLIN_KERNEL=linux-image-6.12-cloud-amd64 .ci/kernel dunlin-data "${kernel_models[@]}"; }
 
-# Agents of 0.1.0 beside this build
-step_upgrade-0.1.0() { test_upgrade_from 395752e; }
+# Agents of 0.5.0 beside this build
+step_upgrade-0.5.0() {
+  previous=$(.ci/previous)
+  choose_binary
+  run_tool upgrade "$previous" "$DUNLIN_BINARY"
+}
 
-# Agents of 0.2.0 beside this build
-step_upgrade-0.2.0() { test_upgrade_from 898bf389; }
-
-# Agents of 0.3.0 beside this build
-step_upgrade-0.3.0() { test_upgrade_from cd941127; }
-
-# Agents of 0.4.0 beside this build
-step_upgrade-0.4.0() { test_upgrade_from 0fa1a865; }
-
-# Data and requests while hosts go from each release since 0.2.0 to this build
+# Data and requests while hosts go from 0.5.0 to this build
 step_upgrade-data() {
   prepare_hosts
-  DUNLIN_SECOND_RELEASE=$(.ci/previous 898bf389)
-  DUNLIN_THIRD_RELEASE=$(.ci/previous cd941127)
-  DUNLIN_FOURTH_RELEASE=$(.ci/previous 0fa1a865)
-  export DUNLIN_SECOND_RELEASE DUNLIN_THIRD_RELEASE DUNLIN_FOURTH_RELEASE
+  DUNLIN_PREVIOUS_RELEASE=$(.ci/previous)
+  export DUNLIN_PREVIOUS_RELEASE
   DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::versions::
+}
+
+# Hosts of 0.4.0 are refused, write nothing beside this build, and can be upgraded with all agents stopped
+step_upgrade-refused() {
+  prepare_hosts
+  DUNLIN_REFUSED_RELEASE=$(.ci/previous 0fa1a865)
+  export DUNLIN_REFUSED_RELEASE
+  DUNLIN_SYSTEMD=1 test_on_hosts --ignored storage::refused_release::
 }
 
 # Power cuts and shutdowns under real applications; each returns, and no row is lost for good

@@ -26,7 +26,7 @@ const BROKEN_PROGRAM: &str = r#"
 #include <unistd.h>
 int main(int count, char **words) {
     if (count > 1 && !strcmp(words[1], "agent")) { FAILURE; }
-    puts("dunlin 0.1.0");
+    puts("dunlin VERSION");
 }
 "#;
 
@@ -89,9 +89,23 @@ impl Binaries {
     /// If the C compiler fails.
     #[must_use]
     pub fn broken(&self, name: &str, failure: &str) -> PathBuf {
+        self.compile(name, failure, env!("CARGO_PKG_VERSION"))
+    }
+
+    /// Compiles a program that claims to be dunlin 0.4.0.
+    ///
+    /// # Panics
+    /// If the C compiler fails.
+    #[must_use]
+    pub fn too_old(&self) -> PathBuf {
+        self.compile("too-old", "abort()", "0.4.0")
+    }
+
+    fn compile(&self, name: &str, failure: &str, version: &str) -> PathBuf {
         let path = self.path(name);
         let source = self.path(&format!("{name}.c"));
-        fs::write(&source, BROKEN_PROGRAM.replace("FAILURE", failure)).expect("a source file");
+        fs::write(&source, BROKEN_PROGRAM.replace("FAILURE", failure).replace("VERSION", version))
+            .expect("a source file");
         assert!(Command::new("cc").arg("-o").args([&path, &source]).status().expect("cc").success());
         path
     }

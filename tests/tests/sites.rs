@@ -216,12 +216,13 @@ fn describe_cluster(site: &Site) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "takes three minutes, and needs the binary of `.ci/previous 0fa1a865`"]
-fn cluster_of_the_fourth_release_keeps_its_zones_ports_and_placements_through_the_upgrade() {
-    if !can_run_systemd("cluster_of_the_fourth_release_keeps_its_zones_ports_and_placements_through_the_upgrade") {
+#[ignore = "takes three minutes, and needs the binary of `.ci/previous 77098989`"]
+fn cluster_of_the_previous_release_keeps_its_zones_ports_and_placements_through_the_upgrade() {
+    if !can_run_systemd("cluster_of_the_previous_release_keeps_its_zones_ports_and_placements_through_the_upgrade") {
         return;
     }
-    let older = PathBuf::from(std::env::var_os("DUNLIN_FOURTH_RELEASE").expect("DUNLIN_FOURTH_RELEASE names 0.4.0"));
+    let older =
+        PathBuf::from(std::env::var_os("DUNLIN_PREVIOUS_RELEASE").expect("DUNLIN_PREVIOUS_RELEASE names 0.5.0"));
     let site = Site::across(&[Uplink::Public, Uplink::Cloud, Uplink::Home, Uplink::Home]);
     for host in &site.hosts {
         host.install(&older);
@@ -242,7 +243,6 @@ fn cluster_of_the_fourth_release_keeps_its_zones_ports_and_placements_through_th
     wait_for_sites(&site);
     wait_for_entries(&site, 2);
     until_shown(server, &["ps"], "198.51.100.2:8082");
-    // The release has chosen h2 for its zone and its private address, and could not reach it.
     assert_eq!(wait_for_writes(&site.hosts[2], "shop_data"), "h4");
     assert_eq!(describe_cluster(&site), before);
 }

@@ -12,6 +12,7 @@ mod moves;
 mod old_images;
 mod pauses;
 mod power;
+mod refused_release;
 mod remedies;
 mod restores;
 mod resuming;

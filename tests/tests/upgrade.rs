@@ -187,6 +187,10 @@ fn unsuitable_file_and_refusing_agent_restart_nothing() {
     assert_outcomes(&report, "n2 failed, n1 untouched");
     assert_detail(&report, 0, "does not run as dunlin");
 
+    let report = upgrade(&cluster, &binaries.too_old(), &["--all", "--unit", "dunlin.service"]);
+    assert_outcomes(&report, "n2 failed, n1 untouched");
+    assert_detail(&report, 0, "the file is dunlin 0.4.0");
+
     let foreign = binaries.path("foreign");
     let mut content = fs::read("/bin/true").expect("a program");
     content[18..20].copy_from_slice(&243_u16.to_le_bytes());

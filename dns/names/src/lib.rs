@@ -36,7 +36,7 @@ pub use quick::{MAX_PAYLOAD, MIN_PAYLOAD, QuickAnswer, SOA_MINIMUM, SOA_TIMERS};
 pub use zone::{RESERVED, Zone};
 
 /// How long an instance keeps running after it has left all DNS answers, for clients that cached its address. This is
-/// the TTL, capped at `MAX_TTL` because older nodes accepted longer TTLs.
+/// the TTL, capped at `MAX_TTL` because earlier releases have stored longer TTLs.
 #[must_use]
 pub fn stop_delay(naming: dunlin_gossip::model::DnsPolicy) -> core::time::Duration {
     core::time::Duration::from_secs(naming.ttl.min(dunlin_gossip::model::DnsPolicy::MAX_TTL).into())

@@ -112,7 +112,8 @@ impl Shared {
         }
     }
 
-    /// True if a node answers for the zone. With `needs_echo`, it must know relayed queries, unlike older releases.
+    /// True if a node answers for the zone. With `needs_echo`, it must know relayed queries, unlike another server
+    /// at its address.
     async fn is_ready(&self, node: &Resolver, id: u16, needs_echo: bool) -> bool {
         let origin = Name::from_labels(self.zone.load().origin().labels().iter().map(String::as_bytes));
         let Ok(name) = origin else { return false };

@@ -43,7 +43,7 @@ pub(crate) const PORT: u16 = 53;
 /// with this value to the service, and the other queries of nodes to the server.
 pub const FORWARDED_DSCP: u8 = 7;
 /// The code of the empty EDNS option that marks a relayed query, and its reply. It is one for local use (RFC 6891
-/// section 9). Older releases ignore the option.
+/// section 9).
 pub(crate) const RELAYED: u16 = 65_301;
 
 /// An upstream resolver, optionally for one zone: `192.0.2.53`, `192.0.2.53:5353`, `corp.example=10.0.0.53`.

@@ -4,7 +4,7 @@
 //! and TLS decides whether that is a member.
 //!
 //! Layout in bytes: the marker of sealed packets (1), zeros (22), port (2), digest of the cluster's id (16). That is a
-//! sealed packet of an unknown sender, which nodes of other clusters and of earlier versions drop without a report.
+//! sealed packet of an unknown sender, which nodes of other clusters drop without a report.
 
 use dunlin_gossip::id::ClusterId;
 use sha2::{Digest as _, Sha256};

@@ -141,8 +141,7 @@ impl Fallbacks {
 
     /// Returns the nodes whose agents have stopped, given a refusal from `at` and the nodes with that direct address.
     ///
-    /// Only the path in use counts. Another machine at this site may have the private address of a peer, and the
-    /// firewall of release 0.4.0 refuses the port inside the tunnel.
+    /// Only the path in use counts. Another machine at this site may have the private address of a peer.
     pub(crate) fn attribute_refusal(&self, at: SocketAddr, mut direct: Vec<NodeId>) -> Vec<NodeId> {
         for (node, peer) in self.0.lock().iter().filter(|(_, peer)| peer.is_in_use) {
             direct.retain(|other| other != node);

@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_secs(1);
 const DIAL_BACK_WAIT: Duration = Duration::from_millis(500);
 
 /// Asks for the outside address from which the peer sees this node. The peer dials back there before it answers. It
-/// answers null if it sees no outside address. An agent of 0.4.0 refuses.
+/// answers null if it sees no outside address.
 pub(crate) const OUTSIDE_ADDRESS: Query<DialBackNonce, Option<IpAddr>> =
     Query::new("outside-address", 64, Duration::from_secs(3));
 

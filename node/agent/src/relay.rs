@@ -8,11 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_api::session::ExecBody;
 use dunlin_core::contract::{AgentRejection, Rejection};
-use dunlin_core::log_frames::Frame;
 use dunlin_drivers::{Drivers, LogQuery};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, VolumeName};
-use dunlin_host::clock::wall_nanos;
 use dunlin_peer::{Endpoint, Incoming, PeerError, Query};
 use dunlin_transport::Net;
 use futures_util::StreamExt as _;
@@ -21,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::exec::Session;
 
@@ -117,34 +115,13 @@ pub(crate) async fn logs(
     }
     let LogQuery { follow, tail, since_ns, until_ns, is_framed } = query;
     let alloc = at.alloc.0;
-    if is_framed {
-        match TIMED_LOGS.open(net, at.node, &TimedLogs { alloc, follow, tail, since_ns, until_ns }).await {
-            Ok(stream) => return Ok(forward(stream.recv, stream.send)),
-            // The node may run an older release. If it has another reason, it refuses the next request too.
-            Err(PeerError::Refused(_)) => {}
-            Err(error) => return Err(unavailable(error)),
-        }
-    }
-    let stream = LOGS.open(net, at.node, &Logs { alloc, follow, tail }).await.map_err(unavailable)?;
-    let output = forward(stream.recv, stream.send);
-    Ok(if is_framed { frame_without_times(output, query) } else { output })
-}
-
-/// Puts the bare output of an older release into frames. It marks no end of the existing output, so a follower is told
-/// at once that it has caught up.
-fn frame_without_times(output: Output, query: LogQuery) -> Output {
-    let caught_up = stream::iter(query.follow.then(|| Ok(encode(Frame::CAUGHT_UP))));
-    let frames = caught_up.chain(output.map(|piece| Ok(encode(Frame::output(None, &piece?)))));
-    match query.until_ns.filter(|_| query.follow) {
-        Some(until) => frames.take_until(sleep(Duration::from_nanos(until.saturating_sub(wall_nanos())))).boxed(),
-        None => frames.boxed(),
-    }
-}
-
-fn encode(frame: Frame<'_>) -> Bytes {
-    let mut bytes = Vec::new();
-    frame.write(&mut bytes);
-    bytes.into()
+    let opened = if is_framed {
+        TIMED_LOGS.open(net, at.node, &TimedLogs { alloc, follow, tail, since_ns, until_ns }).await
+    } else {
+        LOGS.open(net, at.node, &Logs { alloc, follow, tail }).await
+    };
+    let stream = opened.map_err(unavailable)?;
+    Ok(forward(stream.recv, stream.send))
 }
 
 /// Sends an allocation's output until it ends or the peer disconnects, which is noticed even while the log is silent.

@@ -250,7 +250,7 @@ async fn agent(
         (End::Stopped, None | Some(Ended::Upgrade(_))) => agent.depart(&mut sources, &mut signals).await,
         (end, _) => end,
     };
-    agent.end_feeds().await;
+    agent.end_feeds();
     let next = next.filter(|_| !agent.is_signalled);
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
@@ -494,13 +494,9 @@ fn first_header(
         network: network.header(),
         ingress: network.ingress(),
         floating: network.held_addresses(),
-        can_notify: true,
-        can_leave_caches: true,
-        can_forward_ports: true,
-        knows_sites: true,
         agent_faults: drivers.faults().list_lasting(),
         exposure: ExposureTracker::restore(own_header(records, me).as_ref(), at.ip()),
-        ..NodeHeader::named(name)
+        ..NodeHeader::of_agent(name)
     }
 }
 

@@ -85,7 +85,7 @@ pub struct ErrorBody {
     pub error: String,
     /// One of `bad-request`, `not-found`, `method-not-allowed`, `denied`, `too-many`, `unavailable`, `timed-out`.
     pub kind: String,
-    /// The stable code of the problem, such as `no-such-service`. Older agents send none.
+    /// The stable code of the problem, such as `no-such-service`.
     pub reason: Option<String>,
     /// What to do about it; empty if there is nothing to add.
     #[serde(default)]

@@ -65,7 +65,7 @@ pub struct EventRow {
     pub state: Option<String>,
     /// The new phase of an allocation, if `reason` is `phase-changed`.
     pub phase: Option<String>,
-    /// The stable code of what happened, such as `claimed`. Older agents send one only for kind `member`.
+    /// The stable code of what happened, such as `claimed`.
     pub reason: Option<String>,
     /// The event as text for people.
     pub text: String,

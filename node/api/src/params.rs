@@ -8,7 +8,7 @@ use crate::route::{ID, Route};
 /// The characters that are percent-encoded everywhere: all but the unreserved ones (RFC 3986 section 2.3).
 const RESERVED: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_QUERY: &AsciiSet = &RESERVED.remove(b'/');
-/// A colon stays, because older agents do not decode the digest of a layer.
+/// A colon stays, so that the digest of a layer is readable in a path.
 const IN_PATH: &AsciiSet = &RESERVED.remove(b':');
 
 /// The declaration of a parameter.

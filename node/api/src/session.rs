@@ -38,7 +38,7 @@ pub struct ExecBody {
     /// The size of the command's terminal. Without it, the command gets no terminal.
     #[serde(default)]
     pub terminal: Option<Size>,
-    /// An operation on the allocation's container. `command` is empty then, so that an older agent refuses it.
+    /// An operation on the allocation's container. `command` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
 }

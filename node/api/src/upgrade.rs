@@ -58,7 +58,7 @@ pub struct NodeBinary {
     pub alive: bool,
     /// The node's answer; null if it gave none.
     pub binary: Option<BinaryStatus>,
-    /// True if the node's agent is too old to know the request.
+    /// True if the node last ran a version that is too old to be a peer.
     pub too_old: bool,
     /// Why the node gave no answer.
     pub error: Option<String>,

@@ -124,8 +124,7 @@ pub enum Resolved {
         reason: String,
         /// True if the registry has answered that it has no such image, or none for this cluster.
         is_absent: bool,
-        /// True if the registry rejects the cluster's login. A node of 0.4.0 does not tell.
-        #[serde(default)]
+        /// True if the registry rejects the cluster's login.
         is_login_rejected: bool,
     },
 }

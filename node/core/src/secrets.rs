@@ -13,9 +13,6 @@ use crate::contract::SecretRejection;
 use crate::contract::limits::{MAX_SECRET_NAME, MAX_SECRETS};
 use crate::contract::secrets::{ExternalKind, ExternalUse, SecretKey};
 use crate::snapshot::Batch;
-use crate::text::node_name;
-use crate::view::View;
-use crate::view::headers::knows_updates;
 
 /// True for a valid name of an external value. A valid name is a file name that cannot escape its folder.
 #[must_use]
@@ -23,22 +20,6 @@ pub fn is_external_name(name: &str) -> bool {
     (1..=MAX_SECRET_NAME).contains(&name.len())
         && !name.starts_with(['.', '-'])
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
-}
-
-/// Checks that all members can read these services, including the members that are down.
-///
-/// # Errors
-/// A secret or config is not UTF-8, and a member runs 0.3.0 or earlier. That node would keep its old replicas running.
-pub fn check_readable<'a>(view: &View, services: impl IntoIterator<Item = &'a Service>) -> Result<(), SecretRejection> {
-    let mut files = services.into_iter().flat_map(|service| service.spec.workload.files());
-    let Some(file) = files.find(|file| str::from_utf8(&file.content.0).is_err()) else { return Ok(()) };
-    // Binary files came in the same release as the records of updates.
-    match view.nodes().iter().find(|(_, known)| known.stated().is_some_and(|header| !knows_updates(header))) {
-        Some((node, _)) => {
-            Err(SecretRejection::BinaryOnOldNode { path: file.target.clone(), node: node_name(view, *node) })
-        }
-        None => Ok(()),
-    }
 }
 
 impl ExternalUse {

@@ -30,7 +30,7 @@ pub(crate) fn header() -> NodeHeader {
         platform: Platform { os: "linux".to_string(), arch: "amd64".to_string() },
         version: "0".to_string(),
         certificate: Default::default(),
-        ..NodeHeader::named(NodeName::new("a").expect("a name"))
+        ..NodeHeader::of_agent(NodeName::new("a").expect("a name"))
     }
 }
 

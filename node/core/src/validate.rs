@@ -141,7 +141,7 @@ fn job(key: &ServiceKey, service: &Service, errors: &mut Vec<StackRejection>) {
     }
 }
 
-/// Validates the DNS TTLs of new services. Older nodes accept longer TTLs, and existing services keep theirs.
+/// Validates the DNS TTLs of new services. Earlier releases have accepted longer TTLs, and those services keep theirs.
 pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Rejection> {
     let ttls = services.iter().map(|(name, service)| (name, service.spec.naming.ttl));
     let longer = ttls.filter(|(_, ttl)| *ttl > DnsPolicy::MAX_TTL);

@@ -253,14 +253,6 @@ impl Sender {
         self.watcher = None;
     }
 
-    /// Works as with a receiver of version 0.3.0.
-    #[cfg(test)]
-    pub(crate) fn forget_abilities(&mut self) {
-        for source in &mut self.sources {
-            source.abilities = crate::wire::Abilities::decode(&[]);
-        }
-    }
-
     /// True if a change or a stopped tail is known to wait for a cut. Some changes show only in a cut.
     #[must_use]
     pub fn has_changes(&self) -> bool {
@@ -456,9 +448,7 @@ impl Sender {
 
     /// Dates the cut or gap that follows.
     fn queue_clock(&mut self, moment: Instant) {
-        if self.sources.iter().all(|source| source.abilities.takes_notes) {
-            self.channel.queue(&Command::Clock(date_receipt(SystemTime::now() - moment.elapsed())), &[]);
-        }
+        self.channel.queue(&Command::Clock(date_receipt(SystemTime::now() - moment.elapsed())), &[]);
     }
 
     /// The size of the data: as it was measured at the start, plus the blocks that have come or gone since.

@@ -111,57 +111,36 @@ pub(crate) enum Command {
     WritePacked { offset: u64, length: u32, size: u32 },
     /// Asks the receiver to write its files to the disk now, so that the seal need not wait for that.
     Sync,
-    /// Declares that the changes so far make a state that the originals had. Needs [`Abilities::takes_tails`].
+    /// Declares that the changes so far make a state that the originals had.
     Gap,
-    /// Says why the sender has no tail although it should, if so. Needs [`Abilities::takes_tails`].
+    /// Says why the sender has no tail although it should, if so.
     TailObstacle(Option<String>),
-    /// Gives a folder a name that is free. Needs [`Abilities::takes_renames`].
+    /// Gives a folder a name that is free. The receiver must have allowed that: see [`takes_renames`].
     Rename { from: WirePath, to: WirePath },
-    /// Says whom the sender has lately frozen, and why. Needs [`Abilities::takes_notes`].
+    /// Says whom the sender has lately frozen, and why.
     FreezeCause(Option<String>),
     /// Names files by their [`digest_known`], which the next `List` need not read if the last cut has this token.
     Known { token: u64, digests: Vec<u64> },
-    /// Gives the cuts of this stream a token. Like `Known`, it needs [`Abilities::resumes`].
+    /// Gives the cuts of this stream a token.
     Token(u64),
-    /// Dates the next cut or gap. Needs [`Abilities::takes_notes`].
+    /// Dates the next cut or gap.
     Clock(Receipt),
 }
 
-/// The commands that a receiver takes for a root, beyond those of version 0.3.0.
-///
-/// They end the answer to [`Command::List`], as a block that no entry follows. A sender of 0.3.0 ignores that.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Abilities {
-    pub(crate) takes_tails: bool,
-    pub(crate) takes_renames: bool,
-    pub(crate) takes_notes: bool,
-    pub(crate) resumes: bool,
+/// The flags that a sender of 0.5.0 needs before it uses gaps, notes and tokens.
+const FIXED_FLAGS: u32 = 0b1101;
+/// The flag that allows [`Command::Rename`] in a root.
+const TAKES_RENAMES: u32 = 0b0010;
+
+/// Ends the answer to [`Command::List`] with the root's flags, as a block that no entry follows.
+pub(crate) fn encode_flags(takes_renames: bool) -> Reply {
+    let index = FIXED_FLAGS | if takes_renames { TAKES_RENAMES } else { 0 };
+    Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
 }
 
-impl Abilities {
-    /// Asks for [`Self::resumes`] before the first list. The answer is [`Reply::Done`]. No check asks for an empty
-    /// range, and a receiver of 0.4.0 describes the root instead.
-    pub(crate) fn ask_to_resume() -> Command {
-        Command::Describe { path: WirePath::default(), blocks: 0..0, block_size: MAX_BLOCK }
-    }
-
-    pub(crate) fn encode(self) -> Reply {
-        let index = u32::from(self.takes_tails)
-            | u32::from(self.takes_renames) << 1
-            | u32::from(self.takes_notes) << 2
-            | u32::from(self.resumes) << 3;
-        Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
-    }
-
-    pub(crate) fn decode(blocks: &[Block]) -> Self {
-        let bits = blocks.first().map_or(0, |block| block.index);
-        Self {
-            takes_tails: bits & 1 != 0,
-            takes_renames: bits & 2 != 0,
-            takes_notes: bits & 4 != 0,
-            resumes: bits & 8 != 0,
-        }
-    }
+/// True if the last blocks of the answer to [`Command::List`] allow renames.
+pub(crate) fn takes_renames(blocks: &[Block]) -> bool {
+    blocks.first().is_some_and(|block| block.index & TAKES_RENAMES != 0)
 }
 
 impl Command {

@@ -16,20 +16,14 @@ use super::ports::CLUSTER_PORTS;
 /// The size limit of a compiled regular expression.
 const REGEX_BYTES: usize = 64 << 10;
 
-/// The node attribute that is `true` on a node that serves the cluster's Docker socket.
+/// A node attribute that is `true` on every node, because each serves the cluster's Docker socket.
 const CLUSTER_SOCKET: &str = "node.cluster_socket";
 
-/// The node attribute that is `true` on a node that can connect a client to a container.
+/// A node attribute that is `true` on every node. The attached runs that 0.5.0 has started require it.
 const ATTACH: &str = "node.attach";
 
-/// The constraint that a node waits for a container's client. Release 0.2.0 would run the command without its input.
-#[must_use]
-pub fn attach_constraint() -> Constraint {
-    Constraint { attribute: ATTACH.into(), op: ConstraintOp::Equal, value: "true".into() }
-}
-
-/// The constraint that a node serves the cluster's Docker socket. Release 0.2.0 would mount its host's instead. It does
-/// not know the attribute, so it never claims such a replica.
+/// The constraint that a node serves the cluster's Docker socket. It is part of stored revisions, so a deploy without it
+/// would replace their containers.
 #[must_use]
 pub fn cluster_socket_constraint() -> Constraint {
     Constraint { attribute: CLUSTER_SOCKET.into(), op: ConstraintOp::Equal, value: "true".into() }
@@ -190,8 +184,7 @@ pub fn attribute<'a>(name: &str, id: Option<&'a str>, header: &'a NodeHeader) ->
         "node.platform.os" => Some(header.platform.os.as_str()),
         "node.platform.arch" => Some(header.platform.arch.as_str()),
         CLUSTER_PORTS => header.ingress.as_ref().map(|_| "true"),
-        // A header shows an earlier release only in the service network. Outside it, such a node lets its turn pass.
-        CLUSTER_SOCKET | ATTACH => (header.ingress.is_some() || header.network.is_none()).then_some("true"),
+        CLUSTER_SOCKET | ATTACH => Some("true"),
         other => other.strip_prefix("node.labels.").and_then(|label| header.labels.get(label)).map(String::as_str),
     }
 }

@@ -12,8 +12,7 @@ use dunlin_gossip::model::{Service, ServiceKey, ServiceSpec, VolumeName};
 use super::filter::Misfit;
 use super::ports::find_exclusive_port;
 
-/// The label of a service that talks through its host. It is a label because version 0.2.0 refuses to scale or restart
-/// a service with a field that it does not know. A Compose file cannot set it.
+/// The label of a service that talks through its host. A Compose file cannot set it.
 pub const TOGETHER: &str = "dunlin.together";
 
 /// True if a service talks to others of its stack through their host.

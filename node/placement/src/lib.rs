@@ -35,9 +35,7 @@ use core::cmp::{Ordering, Reverse};
 
 pub use affinity::{AntiAffinities, has_hard_rules, must_avoid, must_be_near};
 pub use bystander::bystander_plan;
-pub use constraints::{
-    ConstraintSet, attach_constraint, attribute, cluster_socket_constraint, find_contradiction, value_error, values,
-};
+pub use constraints::{ConstraintSet, attribute, cluster_socket_constraint, find_contradiction, value_error, values};
 use dunlin_gossip::id::NodeId;
 pub use filter::{Candidate, Misfit, misfit, orders_misfit, request_text};
 pub use fit::{Score, ScoredCandidate};

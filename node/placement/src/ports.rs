@@ -14,7 +14,7 @@ use dunlin_gossip::model::{
 /// A port on the host.
 pub type HostPort = (Protocol, u16);
 
-/// The node attribute that is `true` on a node that opens cluster ports. Earlier versions do not have it.
+/// The node attribute that is `true` on a node that opens cluster ports.
 pub(super) const CLUSTER_PORTS: &str = "node.cluster_ports";
 
 /// The constraint that a node opens cluster ports.

@@ -131,8 +131,7 @@ pub enum ContainerOption {
     IpcMode(String),
     /// The container mounts everything that these peers mount.
     VolumesFrom(Vec<VolumesFrom>),
-    /// Other containers mount this container's volumes. Only versions up to 0.2.0 act on this: they otherwise give each
-    /// run new anonymous volumes.
+    /// Other containers mount this container's volumes. No driver acts on this, but it is part of stored revisions.
     SharesVolumes,
     /// The files and folders that are shipped with the container from the deploying host.
     Shipments(Vec<Shipment>),
@@ -215,7 +214,7 @@ pub struct ContainerFile {
 
 /// The bytes of a config or secret. `Debug` shows only their number.
 ///
-/// Records encode them like a string, so 0.3.0 and earlier read a specification unless it has a file that is not UTF-8.
+/// Records encode them like a string, as which 0.3.0 and earlier have stored them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FileContent(pub Vec<u8>);
 

@@ -38,7 +38,7 @@ pub struct Protection {
     pub stack: Option<StackName>,
     /// True if an operator has consented to copies on any node, also at other sites.
     pub may_leave_site: bool,
-    /// The standbys that an operator has named after the first. A node of 0.4.0 ignores them.
+    /// The standbys that an operator has named after the first.
     pub more_standbys: Vec<NodeId>,
 }
 
@@ -101,7 +101,7 @@ pub struct DataGroup {
     pub state: CopyState,
     /// Other things that are wrong, each with its details.
     pub concerns: BTreeMap<Concern, String>,
-    /// Stands in for `lineages` on nodes of version 0.3.0, and for the cuts that those have received.
+    /// Stands in for `lineages` for the cuts that version 0.3.0 has left on a standby.
     pub former_standbys: FormerStandbys,
     /// The lineage of each root, once a standby has taken a cut under its present stamp.
     pub lineages: Lineages,

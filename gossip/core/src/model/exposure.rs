@@ -9,7 +9,7 @@ use super::{NodeHeader, is_public};
 use crate::id::NodeId;
 
 /// The facts that a node has learnt from its peers about its place in the network. The default value has none, as in a
-/// cluster on one LAN or with an agent of 0.4.0.
+/// cluster on one LAN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Exposure {
     /// The public address from which its packets reach other sites, if the node advertises a private one.

@@ -35,7 +35,7 @@ struct Branch {
     after: u64,
 }
 
-/// The last branches that lead to some data, oldest first. Version 0.3.0 records none.
+/// The last branches that lead to some data, oldest first. Data that version 0.3.0 has left has none.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Lineage(Vec<Branch>);
 

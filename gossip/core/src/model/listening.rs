@@ -62,7 +62,6 @@ impl HostIps {
 
 impl Constraint {
     /// The attribute of a constraint on a host's addresses. Unlike other attributes it has several values on one node.
-    /// An agent of an earlier version never satisfies such a constraint.
     pub const ADDRESS: &'static str = "node.address";
 
     /// The constraint that a node's host has this address.

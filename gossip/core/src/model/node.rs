@@ -85,36 +85,35 @@ pub struct NodeHeader {
     pub second_address: Option<IpAddr>,
     /// Its recent outages. Placement avoids a node that fails repeatedly.
     pub flaps: Flaps,
-    /// The addresses of its host. An agent of an earlier version reports none.
+    /// The addresses of its host.
     pub host_addresses: HostAddresses,
     /// Its tunnel and subnets. `None` if it is not in the service network.
     pub network: Option<NodeNetwork>,
-    /// The faults of its host's network. An agent of an earlier version reports nothing.
+    /// The faults of its host's network.
     pub network_faults: NetworkFaults,
-    /// The faults of its host's engine or disks. An agent of an earlier version reports nothing.
+    /// The faults of its host's engine or disks.
     pub faults: HostFaults,
-    /// The addresses at which it can open cluster ports. `None` if it opens none: it is not in the service network, or
-    /// of an earlier version.
+    /// The addresses at which it can open cluster ports. `None` if it is not in the service network.
     pub ingress: Option<NodeIngress>,
     /// The cluster ports that other programs have on its host, at most [`TakenPort::MAX`].
     pub taken_ports: Vec<TakenPort>,
     /// The floating addresses that it owns, or fails to own.
     pub floating: BTreeMap<IpAddr, FloatingStatus>,
-    /// True if its agent can send notifications. That of an earlier version cannot.
+    /// Set for nodes of 0.5.0, which otherwise let the node neither notify nor back up. See [`Self::of_agent`].
     pub can_notify: bool,
     /// The routes whose requests keep failing at its HTTP proxy.
     pub failing_routes: FailingRoutes,
-    /// True if its agent takes data over without the cache folders of its services. That of 0.3.0 refuses.
+    /// Set for nodes of 0.5.0, which otherwise arm no data with a cache folder if the node is its standby.
     pub can_leave_caches: bool,
-    /// True if its agent forwards the ports that are bound on a host from floating addresses. That of 0.3.0 does not.
+    /// Set for nodes of 0.5.0, which otherwise make no points before updates.
     pub can_forward_ports: bool,
-    /// The services whose ports are or were open at its public address, sorted. An agent of 0.4.0 reports none.
+    /// The services whose ports are or were open at its public address, sorted.
     pub port_openings: Vec<PortOpening>,
-    /// True if its agent knows sites: it serves a public zone, and lets claims on entries win. That of 0.4.0 does not.
+    /// Set for nodes of 0.5.0, which otherwise let the node serve no public zone.
     pub knows_sites: bool,
-    /// The lasting faults that its agent has found. An agent of 0.4.0 reports none.
+    /// The lasting faults that its agent has found.
     pub agent_faults: Vec<AgentFault>,
-    /// How other sites see it. An agent of 0.4.0 reports nothing.
+    /// How other sites see it.
     pub exposure: Exposure,
 }
 
@@ -152,6 +151,19 @@ impl NodeHeader {
             knows_sites: false,
             agent_faults: Vec::new(),
             exposure: Exposure::default(),
+        }
+    }
+
+    /// The base of an agent's header: a name, and the flags that tell nodes of 0.5.0 that the agent is no older than
+    /// they are. This version reads none of them.
+    #[must_use]
+    pub fn of_agent(name: NodeName) -> Self {
+        Self {
+            can_notify: true,
+            can_leave_caches: true,
+            can_forward_ports: true,
+            knows_sites: true,
+            ..Self::named(name)
         }
     }
 

@@ -1,6 +1,4 @@
 //! Where a stack was deployed from.
-//!
-//! The origin has its own register, because older builds refuse to scale a stack whose manifest has an unknown field.
 
 use alloc::string::String;
 

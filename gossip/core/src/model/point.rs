@@ -25,8 +25,7 @@ pub struct Point {
     pub saved_at: Wall,
     /// Why it was saved.
     pub kind: PointKind,
-    /// True for an hourly point that has the state from just before a mass deletion. That is no kind of its own,
-    /// because version 0.3.0 could not list it.
+    /// True for an hourly point that has the state from just before a mass deletion.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub precedes_deletion: bool,
     /// True for an hourly point that has the last cut from before a boot of the home.

@@ -126,7 +126,7 @@ pub struct ServiceSpec {
     pub cased_container_name: Option<String>,
     /// The items of `x-dunlin.http`, each as JSON. A node refuses a route with a key that it does not know.
     pub http: Vec<String>,
-    /// True if a Traefik router without a port takes the lowest one. Deploys up to 0.3.0 prefer the usual HTTP ports.
+    /// True if a Traefik router without a port takes the lowest one. Revisions up to 0.3.0 prefer the usual HTTP ports.
     pub routes_to_lowest_port: bool,
     /// The host names that an admin has let its stack share, each with the other stack. A deploy's node sets them.
     pub shared_names: Vec<(String, super::StackName)>,

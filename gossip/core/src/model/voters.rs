@@ -49,8 +49,8 @@ impl VoterList {
     /// that makes their number even. So growing from one voter to two, or from three to four, never costs the quorum.
     ///
     /// Any two majorities of the deciders share a voter. A majority of the deciders also overlaps every majority of
-    /// this list (which earlier builds use to decide) and of the previous list. So no node gets a lease under the
-    /// previous list once a majority of the deciders knows this one.
+    /// this list and of the previous list. So no node gets a lease under the previous list
+    /// once a majority of the deciders knows this one.
     #[must_use]
     pub fn deciders(&self) -> &[NodeId] {
         let has_grown = self.voters.len() == self.previous.len() + 1;

@@ -129,7 +129,7 @@ async fn await_listener(context: &Context, node: NodeId, since: Wall) -> Option<
             LISTENER.ask(&context.net, node, &()).await.ok()
         };
         match state {
-            None => return Some("it does not answer, or runs an older version".to_owned()),
+            None => return Some("it does not answer".to_owned()),
             Some((applied, fault)) if applied == since => return fault,
             Some(_) => tokio::time::sleep(APPLY_POLL).await,
         }

@@ -91,15 +91,6 @@ impl Held {
         Some(format!("much of its group was deleted; `dunlin volume history {volume}` has the state from before"))
     }
 
-    /// Why the copy gets no writes between its cuts.
-    fn explain_missing_tail(&self) -> Option<&str> {
-        if self.copy.takes_tails {
-            self.copy.tail_obstacle.as_deref()
-        } else {
-            Some("its standby runs an older version")
-        }
-    }
-
     /// The note on a copy whose cuts need a freeze.
     fn describe_freezes(&self) -> Option<String> {
         let cause = self.copy.freeze_cause.as_ref()?;
@@ -203,7 +194,7 @@ pub(super) async fn list_with_missing_tails(
             row.notes.extend(held.iter().find(is_copy).and_then(|it| it.describe_deletion(&volume)));
             row.notes.extend(held.iter().find(is_copy).and_then(Held::describe_freezes));
             if view.wants_failover(group)
-                && let Some(why) = held.iter().find(is_copy).and_then(Held::explain_missing_tail)
+                && let Some(why) = held.iter().find(is_copy).and_then(|it| it.copy.tail_obstacle.as_deref())
             {
                 row.notes.push(format!("a takeover would lose its last seconds of writes, because {why}"));
                 missing_tails.insert(row.volume.clone(), why.to_owned());

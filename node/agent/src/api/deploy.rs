@@ -112,7 +112,6 @@ fn forecast(
     moving_in: Option<&MoveIn>,
 ) -> Result<Planned, Rejection> {
     check_found_homes(node.view(), &decided.homes)?;
-    dunlin_core::secrets::check_readable(node.view(), decided.services.values())?;
     let removals = node.check_replacement(stack, &decided.services, options)?;
     let mut view = node.view().with_homes(decided).with_origin(stack, options);
     if let Some(project) = moving_in {

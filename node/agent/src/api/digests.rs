@@ -26,7 +26,7 @@ const MAX_LOOKUPS: usize = 32;
 const ALL_LOOKUPS: Duration = Duration::from_secs(10);
 /// Timeout for the answer of a host with found data. It may have to ask the registry, which gets 5 s.
 const HOME_LOOKUP: Duration = Duration::from_secs(7);
-/// How many nodes are tried for one lookup. A node may be down, or too old to know the request.
+/// How many nodes are tried for one lookup. A node may be down.
 const MAX_ENGINES: usize = 3;
 
 /// The result of [`pin`].

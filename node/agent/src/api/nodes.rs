@@ -20,8 +20,7 @@ use super::context::{Context, write_timeout};
 use super::copies::list_with_missing_tails;
 use super::router::{ApiCall, Router};
 use crate::data::copies::host_paths::{find_bare_mount_point, list_missing};
-use crate::data::copies::peers::{BARE_MOUNT_POINT, MISSING_PATHS};
-use crate::data::copies::readiness::inspect_images;
+use crate::data::copies::peers::{BARE_MOUNT_POINT, INSPECT_IMAGES, MISSING_PATHS};
 use crate::data::survey::{DATABASES, select_databases};
 
 /// How long a forecast waits for a host to look at its paths. A guess.
@@ -112,7 +111,7 @@ async fn check_images(context: &Context, supposed: Supposed) -> Result<Supposed,
             if need.node == context.me {
                 return Ok(context.drivers.inspect_images(&images).await);
             }
-            inspect_images(&context.net, need.node, &images).await
+            INSPECT_IMAGES.ask(&context.net, need.node, &images).await
         }));
     }
 
@@ -164,7 +163,7 @@ async fn check_journals(context: &Context, supposed: Supposed) -> Result<Suppose
 
     let answers = join_all(questions).await;
     for ((home, mounts), answer) in homes.into_iter().zip(answers) {
-        // Nearly all such paths are folders, so a home that is down or runs version 0.4.0 is no cause for an alarm.
+        // Nearly all such paths are folders, so a home that is down is no cause for an alarm.
         let Ok(Ok(databases)) = answer else {
             tracing::info!(%home, ?answer, "a forecast cannot tell which paths of a host are databases");
             continue;
@@ -187,11 +186,7 @@ async fn find_missing_path(context: &Context, need: &NeededPaths) -> Result<Opti
     if missing.is_some() || need.mount_points.is_empty() {
         return Ok(missing);
     }
-    match BARE_MOUNT_POINT.ask(&context.net, need.node, &need.mount_points).await {
-        // Version 0.3.0 does not check mount points.
-        Err(PeerError::Refused(_)) => Ok(None),
-        answer => answer,
-    }
+    BARE_MOUNT_POINT.ask(&context.net, need.node, &need.mount_points).await
 }
 
 async fn appoint_voters(call: ApiCall<AppointVoters>) -> Result<WrittenBody, Rejection> {

@@ -42,7 +42,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two retries.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How many peers a leaving node asks to remove it. One is enough, but it may run an older version.
+/// How many peers a leaving node asks to remove it. One is enough, but it may be out of reach.
 const LEAVE_PEERS: usize = 8;
 
 /// A node that is to be removed.

@@ -168,9 +168,7 @@ async fn start(mut call: ApiCall<StartRollback>) -> Result<WrittenBody, Rejectio
     let grant = call.by.grant.clone();
     let asked = rollback.clone();
     call.context.handle.read(move |node| check_rollback(node.view(), &grant, &asked)).await??;
-    let warnings = copier(&call.context).await?.check_homes(rollback.clone()).await?;
+    copier(&call.context).await?.check_homes(rollback.clone()).await?;
 
-    let mut written = call.submit(Request::RollBack { rollback, ack, timeout: write_timeout(timeout_ms) }).await?;
-    written.warnings.extend(warnings);
-    Ok(written)
+    call.submit(Request::RollBack { rollback, ack, timeout: write_timeout(timeout_ms) }).await
 }

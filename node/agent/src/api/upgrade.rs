@@ -10,6 +10,7 @@ use dunlin_api::{
 use dunlin_core::contract::{AgentRejection, Rejection};
 use dunlin_core::query;
 use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::engine::is_too_old;
 use dunlin_gossip::id::NodeId;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
@@ -58,13 +59,13 @@ async fn survey(call: ApiCall<ListBinaries>) -> Result<Vec<NodeBinary>, Rejectio
 async fn describe(context: &Context, member: NodeRow, deadline: Instant) -> NodeBinary {
     let alive = member.me || member.state() == Some(MemberState::Alive);
     let may_answer = alive || member.state() == Some(MemberState::Suspect);
-    let NodeRow { id, name, state, me, .. } = member;
+    let NodeRow { id, name, state, me, version, .. } = member;
     let state = state.unwrap_or_else(|| "not a member yet".to_owned());
     let answer = match NodeId::parse(&id).filter(|_| may_answer) {
         Some(node) => timeout_at(deadline, context.upgrader.status_of(node)).await.unwrap_or_else(|e| Err(e.into())),
         None => Err(io::Error::other(format!("it is {state}"))),
     };
-    let too_old = answer.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported);
+    let too_old = answer.is_err() && is_too_old(&version);
     let error = answer.as_ref().err().map(|error| error.to_string().replace(&id, &name));
     NodeBinary { node: name, id, me, alive, binary: answer.ok(), too_old, error }
 }

@@ -24,7 +24,7 @@ const CONCURRENCY: usize = 64;
 const MAX_MESSAGE: u64 = 4 << 20;
 
 /// Once the peer accepts, the [`Inquiry`] follows as one line of JSON. The [`Report`] is JSON up to the end of the
-/// stream. An older agent refuses the request, and counts as not answering.
+/// stream.
 pub(crate) const SURVEY: Endpoint<()> = Endpoint::new("survey");
 /// Asks for the content of a path. Its timeout fits into the time that a client waits beyond [`TIMEOUT`].
 pub(crate) const PATH_CONTENT: Query<String, Option<FileTree>> =

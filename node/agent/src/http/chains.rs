@@ -1,6 +1,6 @@
 //! Tells the core whether clients accept the certificates that operators have added.
 //!
-//! No record has the verdicts. They change with time and with the host's roots, and older nodes add chains unchecked.
+//! No record has the verdicts. They change with time and with the host's roots.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use dunlin_transport::JoinError;
 
 /// How long to retry seeds that do not answer. Services may start in any order.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to retry a busy seed. One of 0.4.0 admits one host a second from one address, so this allows for 600.
+/// How long to retry a busy seed. A guess that leaves room for a whole fleet behind one address.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The mean pause between two attempts. It doubles with each reply of a busy seed.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);

@@ -52,7 +52,7 @@ pub enum DecisionError {
     /// The copy has kept its original's static address.
     #[error("this host has the address of its original, {0}; give it one of its own first")]
     SameAddress(IpAddr),
-    /// The original is off, or of an older version.
+    /// The original is off.
     #[error("the original gives no join token; pass one with --token, from `dunlin token create` on any node")]
     NoToken,
     /// The join failed, or the keys cannot be read.

@@ -76,7 +76,7 @@ impl ImageStore {
         Ok(None)
     }
 
-    /// Has a peer pull an image, and waits for its copy. None if the peer declines, is down or has an older version.
+    /// Has a peer pull an image, and waits for its copy. None if the peer declines or is down.
     async fn wait_for_puller(
         &self,
         puller: NodeId,

@@ -49,12 +49,10 @@ fn locate_peers(view: &View, applied: Option<&NetworkMap>) -> BTreeMap<NodeId, P
     for (node, known) in view.nodes().iter().filter(|(node, _)| **node != me) {
         let address = view.pool_address(*node);
         let port = known.stated().and_then(|header| header.addresses.first()).map(SocketAddr::port);
-        // The firewall of 0.4.0 refuses the port inside the tunnel.
-        let knows_sites = known.stated().is_some_and(|header| header.knows_sites);
         let location = PeerLocation {
             is_apart: view.sites().are_apart(me, *node),
             pool_address: address.zip(port).map(SocketAddr::from),
-            is_routed: knows_sites && applied_address(me).is_some() && applied_address(*node) == address,
+            is_routed: applied_address(me).is_some() && applied_address(*node) == address,
         };
         peers.insert(*node, location);
     }

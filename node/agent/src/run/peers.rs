@@ -161,7 +161,6 @@ mod tests {
     #[test]
     fn every_endpoint_has_its_golden_bytes() {
         let mut golden = Golden::default();
-        // Since 0.1.0.
         golden.check(&relay::LOGS, r#"{"logs":{"alloc":7,"follow":true,"tail":3}}"#);
         golden.check(&relay::LOGS, r#"{"logs":{"alloc":18446744073709551615,"follow":false,"tail":null}}"#);
         golden.check(&relay::REMOVE_VOLUME, r#"{"remove-volume":{"volume":"a"}}"#);
@@ -180,7 +179,6 @@ mod tests {
         );
         golden.check_query(&relay::ROUND_TRIPS, r#""round-trips""#, r#"{"1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f1f":250}"#);
 
-        // Since 0.2.0.
         golden.check(&relay::LEAVE, r#""leave""#);
         golden.check(&survey::SURVEY, r#""survey""#);
         let rows = r#"[{"allocation":"0f","cpu_milli":1,"memory_bytes":2,"at_ms":3}]"#;
@@ -211,7 +209,6 @@ mod tests {
             golden.check(&upgrade::peers::UPGRADE, header);
         }
 
-        // After 0.2.0.
         golden.check_query(&engines::ENGINE, r#"{"engine":{"networks":["a"]}}"#, r#"{"unenforced":[],"networks":[]}"#);
         let details = concat!(
             r#"[null,{"id":"0f","image_id":"sha256:0f","image_labels":{"a":"b"},"exposed":["80/tcp"],"#,
@@ -248,7 +245,6 @@ mod tests {
         golden.check(&backup::peers::BACKUP, r#""backup""#);
         golden.check(&backup::folder::FOLDER, r#""backup-folder""#);
 
-        // After 0.4.0.
         golden.check_query(&separate::JOIN_TOKEN, r#""token-for-copy""#, r#""dunlin1.a""#);
         let nonce = r#"{"outside-address":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1]}"#;
         golden.check_query(&crate::exposure::OUTSIDE_ADDRESS, nonce, r#""192.0.2.2""#);
@@ -263,11 +259,5 @@ mod tests {
         );
 
         assert_eq!(golden.0, ROUTER.names().map(str::to_owned).collect());
-    }
-
-    #[test]
-    fn keep_request_of_release_0_2_gains_a_default_field() {
-        let fields = format!(r#"{{"images":{{"keep":{{"name":"a","digest":"{}","pushed_ms":9"#, Digest::of(b""));
-        assert_eq!(rewrite(&images::peers::IMAGES, &(fields.clone() + "}}}")), fields + r#","by_hand_ms":0}}}"#);
     }
 }

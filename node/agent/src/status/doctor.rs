@@ -374,7 +374,7 @@ fn writers(snapshot: &StatusSnapshot) -> CheckRow {
         }
         (Some(origin), false) => {
             let seen = format!("{origin} exceeds the write rate limit of a node; its changes arrive late");
-            check("writers", Verdict::Warn, seen, "check that node for an older dunlin or a bug")
+            check("writers", Verdict::Warn, seen, "check that node for a program that writes in a loop")
         }
         (None, false) => check("writers", Verdict::Ok, "all nodes are within their rate limits", ""),
     }

@@ -18,6 +18,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
+use dunlin_gossip::engine::is_too_old;
 use dunlin_images::Digest;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -218,18 +219,14 @@ pub fn digest(path: &Path) -> Result<Digest, UpgradeError> {
     Digest::of_file(path).map_err(UpgradeError::during(format!("read {}", path.display())))
 }
 
-/// Checks that a file runs as dunlin and has `dunlin upgrade`, without which the node could not be reverted.
+/// Checks that a file runs as dunlin, and is a release that may run beside this one.
 fn check_program(path: &Path) -> Result<(), UpgradeError> {
-    let version = run(path, &["--version"]).map_err(UpgradeError::NotDunlin)?;
-    if !version.starts_with("dunlin ") {
-        return Err(UpgradeError::NotDunlin(format!("--version prints {version:?}")));
+    let line = run(path, &["--version"]).map_err(UpgradeError::NotDunlin)?;
+    match line.strip_prefix("dunlin ") {
+        None => Err(UpgradeError::NotDunlin(format!("--version prints {line:?}"))),
+        Some(version) if is_too_old(version) => Err(UpgradeError::TooOld(version.to_owned())),
+        Some(_) => Ok(()),
     }
-    run(path, &["upgrade", "--help"]).map(drop).map_err(|_| UpgradeError::TooOld)
-}
-
-/// True if the agent of this binary takes over the open DNS sockets of the previous one.
-pub(super) fn can_inherit_sockets(path: &Path) -> bool {
-    run(path, &["agent", "--can-inherit-sockets"]).is_ok()
 }
 
 /// Runs a program that prints little. Returns the first line of its output, or why it failed.

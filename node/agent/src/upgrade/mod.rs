@@ -17,6 +17,7 @@ use std::{fs, io};
 
 use dunlin_api::{BinaryStatus, ListAllocations, Step};
 use dunlin_core::query;
+use dunlin_gossip::engine::OLDEST_PEER;
 use dunlin_gossip::id::NodeId;
 use dunlin_images::Digest;
 use dunlin_transport::Net;
@@ -71,9 +72,9 @@ pub enum UpgradeError {
     /// `FILE --version` fails, or names another program.
     #[error("the file does not run as dunlin: {0}")]
     NotDunlin(String),
-    /// The file is an older build without `dunlin upgrade`.
-    #[error("the file is an older dunlin without `dunlin upgrade`; install it by hand")]
-    TooOld,
+    /// The file is a release that this version refuses as a peer.
+    #[error("the file is dunlin {0}, but this version goes back no further than {OLDEST_PEER}")]
+    TooOld(String),
     /// A file or a stream failed.
     #[error("cannot {action}: {source}")]
     Io {
@@ -213,15 +214,14 @@ impl Upgrader {
         let allocations = self.read(Listing::of::<ListAllocations>(query::allocations)).await?;
         let baseline = Baseline::new(&status.node, status.has_peers(), allocations);
         let files = self.files.clone();
-        let can_inherit_sockets = blocking(move || {
+        blocking(move || {
             let _absent = fs::remove_file(files.failure());
-            files.create_directory()?;
-            Ok(files::can_inherit_sockets(&files.staged))
+            files.create_directory()
         })
         .await?;
         permit.forget();
         let timeout = Duration::from_millis(order.timeout_ms).min(MAX_TRIAL);
-        self.trial.send_replace(Some(Trial { files: self.files.clone(), baseline, timeout, can_inherit_sockets }));
+        self.trial.send_replace(Some(Trial { files: self.files.clone(), baseline, timeout }));
         Ok(())
     }
 

@@ -23,7 +23,7 @@ const LINGER: Duration = Duration::from_secs(60);
 /// The longest JSON answer.
 const MAX_ANSWER: u64 = 64 << 10;
 
-/// The answer is a JSON result, or the bytes of the binary. Only an agent that does not know a request refuses it.
+/// The answer is a JSON result, or the bytes of the binary.
 pub(crate) const UPGRADE: Endpoint<Request> =
     Endpoint::new("upgrade").transfer_if(|request| *request == Request::Fetch);
 
@@ -49,14 +49,12 @@ pub(crate) struct Order {
     pub(crate) by: String,
 }
 
-/// Sends a request. Fails with [`io::ErrorKind::Unsupported`] if the other agent is too old to know it.
 async fn open(net: &Net, node: NodeId, request: Request) -> io::Result<Stream> {
     UPGRADE.open(net, node, &request).await.map_err(|error| match error {
-        PeerError::Refused(_) => {
-            io::Error::new(io::ErrorKind::Unsupported, "its agent is too old for upgrades from another host")
-        }
         PeerError::Silent { source, .. } => source,
-        PeerError::Net(_) | PeerError::Io(_) | PeerError::Json(_) => io::Error::other(error.to_string()),
+        PeerError::Refused(_) | PeerError::Net(_) | PeerError::Io(_) | PeerError::Json(_) => {
+            io::Error::other(error.to_string())
+        }
     })
 }
 

@@ -44,8 +44,6 @@ pub(crate) struct Trial {
     pub(super) baseline: Baseline,
     /// How long the new agent may take to become well.
     pub(super) timeout: Duration,
-    /// False for a binary of 0.3.0 or earlier, which needs the DNS ports to be free.
-    pub(super) can_inherit_sockets: bool,
 }
 
 /// How a trial ended without success.
@@ -65,9 +63,6 @@ pub(crate) fn is_on_trial() -> bool {
 impl Trial {
     /// Runs the trial. Does not return if it succeeds. The data directory must be unlocked and all servers stopped.
     pub(crate) fn run(&self) -> TrialEnd {
-        if !self.can_inherit_sockets {
-            handover::close_all();
-        }
         tracing::info!(binary = %self.files.staged.display(), "starting the new binary on trial");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let ended = runtime.map_err(|error| format!("cannot start a runtime: {error}")).and_then(|runtime| {

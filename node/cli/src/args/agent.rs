@@ -163,7 +163,7 @@ pub(crate) struct Agent {
     /// token. The command line takes precedence over the file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Internal: exit with 0, which tells an upgrade that this binary takes over open DNS sockets
+    /// Internal: exit with 0, which tells an agent of 0.5.0 that this binary takes over open DNS sockets
     #[arg(long, hide = true)]
     pub(crate) can_inherit_sockets: bool,
 }

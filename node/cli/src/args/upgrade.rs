@@ -16,8 +16,7 @@ use crate::times::parse_seconds;
 /// that this command has already upgraded then go back too. Each node keeps its previous binary as `upgrade/previous`
 /// in its data directory.
 ///
-/// An agent that is older than this command cannot be upgraded from another host. Run the command on its host, where it
-/// replaces the file and restarts the systemd unit.
+/// The command refuses while a node runs a version before 0.5.0, and it installs no such version.
 ///
 /// Exits with 1 unless all selected nodes run the file in the end.
 #[derive(Debug, Args)]
@@ -35,9 +34,9 @@ pub(crate) struct Upgrade {
     /// Go back if a new agent is not well after this many seconds, at most 3600
     #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = parse_seconds(1..=3_600))]
     pub(crate) timeout: u32,
-    /// Restart this systemd unit if the local agent is too old to upgrade itself
-    #[arg(long, default_value = "dunlin.service", value_name = "UNIT")]
-    pub(crate) unit: String,
+    /// Has no effect; earlier manuals show it
+    #[arg(long, hide = true)]
+    pub(crate) unit: Option<String>,
     /// Print the result as JSON instead of progress lines
     #[arg(long)]
     pub(crate) json: bool,

@@ -116,7 +116,7 @@ pub(crate) fn run(mut cli: Cli) -> CommandResult {
         Command::Backup(args) => backup::run(&client, &args),
         Command::Notify(args) => notify::run(&client, &args),
         Command::Doctor(args) => doctor::run(&client, &args),
-        Command::Upgrade(args) => upgrade::run(&client, &args, &data_dir),
+        Command::Upgrade(args) => upgrade::run(&client, &args),
         Command::Events(args) => events::run(&client, &args),
         Command::Logs(args) => logs::run(&client, &args),
         Command::Ui(args) => ui::run(&client, &args),

@@ -1,26 +1,24 @@
 //! `dunlin upgrade`: replaces the binary of one node after another, and goes back if one fails.
-//!
-//! [`rolling`] drives agents that upgrade themselves. [`systemd`] handles a local agent that is too old for that.
 
 mod lock;
 mod report;
 mod rolling;
-mod systemd;
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, Processor};
-use dunlin_api::{ListBinaries, NodeBinary};
+use dunlin_api::{ListBinaries, ListNodes, NodeBinary};
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::engine::{OldNode, is_too_old};
 use dunlin_images::Digest;
 use report::Report;
 
 use super::CommandResult;
 use crate::args::Upgrade;
 use crate::client::Client;
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 
 /// The shortest prefix that is accepted as a node's id.
 const SHORTEST_ID: usize = 4;
@@ -38,24 +36,29 @@ impl Job<'_> {
     }
 }
 
-pub(super) fn run(client: &Client, args: &Upgrade, data_dir: &Path) -> CommandResult {
+pub(super) fn run(client: &Client, args: &Upgrade) -> CommandResult {
     let unusable = |error: UpgradeError| Failure::usage(format!("{}: {error}", args.file.display()), "");
     Processor::of(&args.file).map_err(unusable)?;
     let job = Job { client, args, digest: files::digest(&args.file).map_err(unusable)? };
-    let mut report = Report::new(&job.digest, args.json);
-    match client.get(ListBinaries::default()) {
-        Ok(nodes) => {
-            // Report an unknown node before the lock is taken.
-            select(nodes, args)?;
-            lock::hold(client, &mut report, |run, nodes, report| {
-                rolling::run(&job, run, select(nodes, args)?, report)
-            })?;
-        }
-        // The agent does not know the route.
-        Err(failure) if failure.kind == Kind::Usage => systemd::run(&job, data_dir, &mut report)?,
-        Err(failure) => return Err(failure),
+    if args.unit.is_some() {
+        eprintln!("note: --unit has no effect, because each agent restarts itself");
     }
+    refuse_old_nodes(client)?;
+    // Report an unknown node before the lock is taken.
+    select(client.get(ListBinaries::default())?, args)?;
+
+    let mut report = Report::new(&job.digest, args.json);
+    lock::hold(client, &mut report, |run, nodes, report| rolling::run(&job, run, select(nodes, args)?, report))?;
     report.finish().map(|()| ExitCode::SUCCESS)
+}
+
+/// Fails if a live node runs a version beside which this one cannot run.
+fn refuse_old_nodes(client: &Client) -> Result<(), Failure> {
+    let mut live = client.get(ListNodes)?.into_iter().filter(|row| row.me || row.state() == Some(MemberState::Alive));
+    match live.find(|row| is_too_old(&row.version)) {
+        Some(row) => Err(Failure::failed(OldNode { name: row.name, version: row.version }.to_string())),
+        None => Ok(()),
+    }
 }
 
 /// The nodes that the arguments name, in the order of their upgrade. The coordinator comes last, so that a binary that

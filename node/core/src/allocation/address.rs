@@ -119,8 +119,8 @@ impl OwnAllocation {
         self.reachable_ports().next().is_some() || self.spec().is_some_and(|spec| !spec.cluster_ports.is_empty())
     }
 
-    /// True if nothing serves a cluster port of this run. An agent of an earlier version drops `routed` from the
-    /// record. Only an adopted run is compared with its bindings, so that an engine that hides them causes no loop.
+    /// True if nothing serves a cluster port of this run. An agent of 0.2.0 has left no `routed` in the record.
+    /// Only an adopted run is compared with its bindings, so that an engine that hides them causes no loop.
     fn is_unserved(&self, id: AllocId, spec: &ServiceSpec, header: &NodeHeader, report: &AddressReport) -> bool {
         if !self.record.routed.is_empty() {
             return self.record.address.is_none() || header.ingress.is_none();

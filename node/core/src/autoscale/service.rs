@@ -7,7 +7,7 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Autoscale, Metric, NodeHeader, Phase, ServiceKey, SizeDecision, Slot};
+use dunlin_gossip::model::{AllocId, Allocation, Autoscale, Metric, Phase, ServiceKey, SizeDecision, Slot};
 use dunlin_gossip::time::Wall;
 use dunlin_placement::rank::node_hash;
 
@@ -32,8 +32,6 @@ pub(crate) enum Hold {
     Pinned,
     /// The nodes disagree on the service's definition until a first wave has passed.
     Wave,
-    /// This node ignores size records, and would stop the added replicas.
-    OldNode(String),
     /// A container has written to an unnamed volume or to a shipped file.
     Data,
     RoutesOff,
@@ -85,12 +83,6 @@ impl<'a> Scaled<'a> {
         self.list_live().filter(|(.., it)| it.ready || (it.ready_once && it.phase == Phase::Unhealthy))
     }
 
-    /// The nodes that have not left, whether up or down.
-    fn list_members(self) -> impl Iterator<Item = (NodeId, &'a NodeHeader)> {
-        let members = self.view.nodes().iter().filter(|(_, it)| it.state != Some(MemberState::Left));
-        members.filter_map(|(node, it)| Some((*node, it.header.as_deref()?)))
-    }
-
     fn list_live(self) -> impl Iterator<Item = (NodeId, AllocId, &'a Allocation)> {
         self.view.of_service(self.key).filter(|(.., alloc)| alloc.phase.is_live())
     }
@@ -98,7 +90,9 @@ impl<'a> Scaled<'a> {
     /// The nodes that may see a part of the load, including those that are down.
     pub(super) fn list_reporters(self) -> BTreeSet<NodeId> {
         let working: BTreeSet<NodeId> = self.list_working().map(|(node, ..)| node).collect_set();
-        let members = self.list_members().map(|(node, _)| node);
+        let members =
+            self.view.nodes().iter().filter(|(_, it)| it.state != Some(MemberState::Left) && it.header.is_some());
+        let members = members.map(|(node, _)| *node);
         members.filter(|node| self.policy.metric == Metric::Requests || working.contains(node)).collect_set()
     }
 
@@ -133,9 +127,7 @@ impl<'a> Scaled<'a> {
         } else if self.policy.metric == Metric::Requests && !routes.any(|route| is_enabled(view, route.source)) {
             Some(Hold::RoutesOff)
         } else {
-            // Every release after 0.2.0 can notify.
-            let (old, _) = self.list_members().find(|(_, header)| !header.can_notify)?;
-            Some(Hold::OldNode(node_name(view, old)))
+            None
         }
     }
 

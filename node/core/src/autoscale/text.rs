@@ -75,7 +75,6 @@ impl Hold {
     pub(crate) const fn remedy(&self) -> Option<&'static str> {
         match self {
             Self::Stopped | Self::Pinned | Self::Wave => None,
-            Self::OldNode(_) => Some("dunlin upgrade FILE --all"),
             Self::Data => Some("dunlin volume ls # remove autoscale, or set x-dunlin.cache if the data may be lost"),
             Self::RoutesOff => Some("dunlin route labels on"),
         }
@@ -88,7 +87,6 @@ impl fmt::Display for Hold {
             Self::Stopped => f.write_str("it is stopped"),
             Self::Pinned => f.write_str("`dunlin scale` has set it until the next deploy"),
             Self::Wave => f.write_str("its stack is in a first wave"),
-            Self::OldNode(name) => write!(f, "{name} runs a version before 0.3.0"),
             Self::Data => f.write_str("it has written data"),
             Self::RoutesOff => f.write_str("dunlin's proxy does not serve its labels, and so counts no requests"),
         }

@@ -10,7 +10,6 @@ use super::rules::ClaimView;
 use super::scheduler::Scheduler;
 use crate::snapshot::Snapshot;
 use crate::view::View;
-use crate::view::headers::header_of;
 
 /// True if a replica belongs to a public application, and the internet reaches `node` but not `other`.
 pub(super) fn is_better_placed(view: &View, replica: &ReplicaKey, node: NodeId, other: NodeId) -> bool {
@@ -36,17 +35,12 @@ pub(super) fn decide_by_entry(
     if !yields && !is_better_placed(view, replica, mine.node, other.node) {
         return None;
     }
-
-    // An owner of version 0.4.0 decides by the epochs, so both claims could stay, or both could stop.
-    let mut claims = view.of_replica(replica).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node));
-    claims
-        .all(|(node, ..)| header_of(view, node).is_some_and(|header| header.knows_sites))
-        .then_some(yields && is_other_ready)
+    Some(yields && is_other_ready)
 }
 
 impl Scheduler {
-    /// Marks the own replicas that have several claims. Call it when the entries, the versions of nodes or the public
-    /// services may have changed: two owners that have judged by different records may both have stayed.
+    /// Marks the own replicas that have several claims. Call it when the entries or the public services may
+    /// have changed: two owners that have judged by different records may both have stayed.
     pub(crate) fn mark_duplicates(&mut self, cluster: Snapshot<'_>) {
         if !cluster.view.sites().is_empty() {
             self.mark_own(cluster.owned, |replica| cluster.view.of_replica(replica).nth(1).is_some());

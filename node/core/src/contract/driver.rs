@@ -253,7 +253,7 @@ pub enum Exit {
     Signal(i32),
     /// The exit status is unknown, because the host or the keeper went down with it.
     Lost,
-    /// The kernel killed it for lack of memory. Keepers write this as SIGKILL and a flag, which older agents can read.
+    /// The kernel killed it for lack of memory. Keepers write this as SIGKILL and a flag.
     OutOfMemory,
 }
 

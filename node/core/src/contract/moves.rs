@@ -118,7 +118,7 @@ pub enum MoveOutcome {
     Failed(MoveFailure),
 }
 
-/// Why a step of a move has failed. Peers read it as JSON, under the names of version 0.3.0.
+/// Why a step of a move has failed. Peers read it as JSON, under these released names.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MoveFailure {
     /// A node, an engine or the network has failed, so a later attempt may succeed.

@@ -41,7 +41,7 @@ pub struct Finding {
     /// True for a volume that no Compose project has created. No stack deletes it.
     #[serde(default)]
     pub is_foreign: bool,
-    /// Whether a path lies on a network file system. Version 0.3.0 does not say.
+    /// Whether a path lies on a network file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_on_network: Option<bool>,
     /// The mount point of the share or disk that provides a folder.

@@ -50,15 +50,15 @@ pub enum Setting {
     Address(IpAddr, Encoded<FloatingAddress>),
     /// The protection of a volume, or else of the cluster.
     Protection(Option<VolumeName>, Encoded<Protection>),
-    /// The host name of a replica. Backups have it in [`SavedService`], because version 0.3.0 could not read it here.
+    /// The host name of a replica. Backups have it in [`SavedService`].
     ///
     /// [`SavedService`]: crate::data::backup::state::SavedService
     #[serde(skip)]
     HostName(ReplicaKey, AllocId),
-    /// The settings of the API over TLS. Backups have them in a field that version 0.3.0 ignores.
+    /// The settings of the API over TLS. Backups have them in a field of their own.
     #[serde(skip)]
     Access(AccessSettings),
-    /// A user. Backups have it in a field that version 0.3.0 ignores.
+    /// A user. Backups have it in a field of its own.
     #[serde(skip)]
     User(User),
 }

@@ -32,7 +32,6 @@ use crate::data::failover::{Failover, Situation};
 use crate::data::standby::Protector;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
-use crate::view::headers::{is_older, live_headers};
 use crate::view::moves::{DataSet, Stage, is_restore};
 
 /// The most volumes and folders of one move. Their names must fit into one record.
@@ -69,12 +68,6 @@ pub(crate) fn check_members(view: &View, members: &MovedData) -> Result<(), Stri
         let Some(home) = view.volumes().get(volume) else { continue };
         if home.vacant {
             return Err(format!("no container has started with {} yet", volume.describe()));
-        }
-        // Such a node does not know that the stopped service has data, and would start it.
-        if home.implicit.is_some()
-            && let Some((_, older)) = live_headers(view).find(|(_, header)| is_older(header))
-        {
-            return Err(format!("the older dunlin on {} ignores {volume}; run `dunlin upgrade`", older.name));
         }
     }
     Ok(())

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::{MAX_BATCH, MAX_SPEC};
 use dunlin_gossip::model::{
     AllocId, CopyState, DataGroup, FormerService, GroupId, MAX_UPDATES, Phase, PointState, ReplicaKey, RollbackState,
@@ -25,7 +24,6 @@ use crate::jobs::one_off::is_unnamed;
 use crate::revisions::without_restarts;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::{listed, node_name};
-use crate::view::headers::{knows_updates, live_headers};
 use crate::view::updates::merge_update;
 use crate::view::{InForce, View, service_key};
 
@@ -107,11 +105,6 @@ fn is_new(update: &StackUpdate, key: &ServiceKey, spec: &ServiceSpec) -> bool {
     update.before.get(&key.service) != Some(&FormerService { version: version_of(spec), is_stopped: false })
 }
 
-/// A live node that would start a new version without waiting, and deploy one without a record.
-pub(crate) fn find_older_node(view: &View) -> Option<NodeId> {
-    live_headers(view).find(|(_, header)| !knows_updates(header)).map(|(node, _)| node)
-}
-
 fn list_groups<'a>(view: &'a View, stack: &StackName) -> BTreeMap<GroupId, &'a DataGroup> {
     view.data_of_stack(stack).iter().filter_map(|name| view.group_of(name)).collect()
 }
@@ -121,9 +114,6 @@ fn find_obstacle(view: &View, group: &DataGroup) -> Option<String> {
     let Some(standby) = group.standby else { return Some("it has no copy".to_string()) };
     if let Some(node) = [group.home, standby].into_iter().find(|node| !view.is_up(*node)) {
         return Some(format!("{} is down", node_name(view, node)));
-    }
-    if let Some(node) = find_older_node(view) {
-        return Some(format!("{} runs an older dunlin", node_name(view, node)));
     }
     (group.state != CopyState::Current).then(|| "its copy is not current".to_string())
 }
@@ -167,9 +157,6 @@ pub(crate) fn find_first_failure(view: &View, stack: &StackName, wall: Wall) -> 
 /// Adds the record of its update to the batch of a deploy. Returns a warning for each group that can get no point.
 pub(crate) fn record(cluster: Snapshot<'_>, stack: &StackName, batch: &mut Batch, wall: Wall) -> Vec<String> {
     let view = cluster.view;
-    if !knows_updates(&cluster.config.header) {
-        return Vec::new();
-    }
     let before = list_services(view, stack);
     let mut images = BTreeMap::new();
     let mut is_changed = false;
@@ -519,6 +506,8 @@ impl UpdateGate {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_gossip::id::NodeId;
+
     use std::assert_matches;
 
     use super::*;

@@ -89,7 +89,7 @@ fn list_settings(node: &Node) -> Vec<Setting> {
         view.addressing().floating.iter().map(|(ip, it)| Setting::Address(*ip, Encoded(FloatingAddress::clone(it)))),
     );
     for (name, protection) in &view.copies.protections {
-        // A restored cluster has other hosts, so it asks for consent again. Version 0.4.0 can read the rest.
+        // A restored cluster has other hosts, so it asks for consent again.
         let mut saved = protection.clone();
         saved.may_leave_site = false;
         saved.more_standbys.clear();

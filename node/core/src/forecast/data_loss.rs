@@ -227,7 +227,7 @@ fn judge_standby(view: &View, group: &DataGroup, gone: &BTreeSet<NodeId>) -> Dat
             let obstacle = [Concern::CannotRun, Concern::NoImage].iter().find_map(|it| group.concerns.get(it));
             return DataChange {
                 action: DataAction::Promote.to_string(),
-                is_behind: matches!(group.state, CopyState::Behind { .. }) || view.is_home_downgraded(group),
+                is_behind: matches!(group.state, CopyState::Behind { .. }),
                 why: obstacle.cloned().unwrap_or_default(),
                 without: view.find_uncopied(group).iter().map(ToString::to_string).collect(),
                 ..lost

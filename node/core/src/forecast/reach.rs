@@ -10,9 +10,7 @@ use crate::http::routes;
 use crate::network::cluster_ports::can_have_forwarded_ports;
 use crate::network::ingress::DNS_PORT;
 use crate::network::open_ports::OpenPorts;
-use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::live_headers;
 
 /// The risk that a service would run, but not where its clients expect it.
 pub(super) fn find_risk(view: &View, key: &ServiceKey, service: &Service, effects: &Effects<'_>) -> Option<Risk> {
@@ -21,18 +19,6 @@ pub(super) fn find_risk(view: &View, key: &ServiceKey, service: &Service, effect
         return Some(Risk {
             why: format!("{} would stop answering", lost.url),
             remedy: choose_remedy(view, key, service),
-        });
-    }
-
-    // Any node of the service network may come to own the address, or to run the replica.
-    let is_forwarded = !service.spec.forwarded_ports.is_empty() && !view.addressing().floating.is_empty();
-    if is_forwarded
-        && service.mode.count() != Some(0)
-        && let Some((older, _)) = live_headers(view).find(|(_, it)| it.network.is_some() && !it.can_forward_ports)
-    {
-        return Some(Risk {
-            why: format!("{} runs an older dunlin, which does not forward the ports of {name}", node_name(view, older)),
-            remedy: "dunlin upgrade FILE --all".to_string(),
         });
     }
 

@@ -1,13 +1,13 @@
 //! The lines of a deploy about what stays together: services that talk through their host, and new folders.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, ServiceName, Slot, StackName, VolumeName};
 use dunlin_placement as placement;
-use dunlin_placement::{Group, WaitingReplica};
+use dunlin_placement::WaitingReplica;
 
 use super::Move;
 use crate::autoscale::Scaled;
@@ -15,7 +15,6 @@ use crate::projection::misses::{describe_data_home, describe_misfit};
 use crate::text::{listed, node_name, replica_text};
 use crate::view::View;
 use crate::view::groups::Apart;
-use crate::view::headers::live_headers;
 
 /// True if the plan of a deploy of these services can have notes.
 #[must_use]
@@ -27,9 +26,7 @@ pub fn may_have_notes(stack: &StackName, services: &BTreeMap<ServiceName, Servic
 /// The notes on a stack's group and on its new folders. `view` has the services as deployed.
 pub(super) fn notes(view: &View, stack: &StackName, changes: &[Move]) -> Vec<String> {
     let mut notes = Vec::new();
-    if let Some(Ok(group)) = view.find_group(stack)
-        && older_nodes(view, &group).is_empty()
-    {
+    if let Some(Ok(group)) = view.find_group(stack) {
         notes.push(format!("{} talk through their host, so they run on one host", names(group.members.iter())));
     }
     notes.extend(folders_elsewhere(view, stack, changes).into_values());
@@ -45,11 +42,7 @@ pub(super) fn warnings(view: &View, stack: &StackName) -> Vec<String> {
         warnings.push(format!("{key} has several replicas; through its host, each reaches only what runs there too"));
     }
     let why = match view.find_group(stack) {
-        None => return warnings,
-        Some(Ok(group)) => match older_nodes(view, &group) {
-            nodes if nodes.is_empty() => return warnings,
-            nodes => format!("the older dunlin on {} does not keep them together; run `dunlin upgrade`", listed(nodes)),
-        },
+        None | Some(Ok(_)) => return warnings,
         Some(Err(Apart::SamePort(port))) => format!("two of them publish port {port}"),
         Some(Err(Apart::Affinity)) => "an affinity prevents one host".to_string(),
         Some(Err(Apart::Data)) => "their data is on several hosts".to_string(),
@@ -59,20 +52,6 @@ pub(super) fn warnings(view: &View, stack: &StackName) -> Vec<String> {
     let members = names(view.together_in(stack).filter(|key| count(key) == 1));
     warnings.push(format!("{members} may not reach each other through their host: {why}"));
     warnings
-}
-
-/// The names of the live nodes of version 0.2.0 that could take a member, and would ignore its group. Such a node is in
-/// the service network and reports nothing about cluster ports. Outside the network it looks like any other.
-fn older_nodes(view: &View, group: &Group) -> Vec<String> {
-    let mut nodes = BTreeSet::new();
-    for key in &group.members {
-        let Some(spec) = view.services().get(key).map(|current| &current.service.spec) else { continue };
-        let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(1) };
-        let suitable = view.suitable_nodes(&[(key, spec)]).into_iter();
-        nodes.extend(suitable.filter(|node| view.data_elsewhere(&replica, spec, *node).is_none()));
-    }
-    let older = live_headers(view).filter(|(_, header)| header.network.is_some() && header.ingress.is_none());
-    older.filter(|(node, _)| nodes.contains(node)).map(|(node, _)| node_name(view, node)).collect()
 }
 
 fn names<'a>(services: impl Iterator<Item = &'a ServiceKey>) -> String {

@@ -32,7 +32,7 @@ enum Closure {
     NoEntry,
     /// Other entries are left, but the name keeps the lost one's address.
     NameStays,
-    /// Other entries are left, but no node that could answer for the public name or run its hook.
+    /// Other entries are left, but none is a name server of the public name. A zone has only so many.
     NoKeeper,
     /// This floating address would have no owner that visitors reach.
     AddressStays(IpAddr),
@@ -210,7 +210,7 @@ impl<'a> Visitors<'a> {
             ),
             (Closure::NoKeeper, _) => (
                 "no node that is left can keep the public name alive".to_string(),
-                "dunlin upgrade ./dunlin --all".to_string(),
+                "dunlin address ls # with a hook, any entry can keep a name alive".to_string(),
             ),
             (Closure::AddressStays(address), _) => (
                 format!("{address} may not move to a node that the internet reaches"),

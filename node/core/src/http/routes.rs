@@ -303,7 +303,7 @@ pub(crate) fn list_refusals<'a>(
         .map(|(key, name, refusal)| ((key, name.clone()), format!("{name} is not served: {refusal}")));
     let mut refusals: BTreeMap<_, _> = texts.collect();
     if !routes.is_empty() && !has_proxy(view) {
-        let text = "its routes are not served: no live node of this version has the service network";
+        let text = "its routes are not served: no live node has the service network";
         refusals.extend(routes.iter().map(|it| ((it.service, String::new()), text.to_string())));
     }
     refusals

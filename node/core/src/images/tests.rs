@@ -134,12 +134,6 @@ fn policy_always_fails_only_if_the_registry_refuses() {
 }
 
 #[test]
-fn answer_of_a_node_of_0_4_0_is_readable() {
-    let answer: Resolved = serde_json::from_str(r#"{"failed":{"reason":"a","is_absent":true}}"#).expect("an answer");
-    assert_eq!(answer, Resolved::Failed { reason: "a".into(), is_absent: true, is_login_rejected: false });
-}
-
-#[test]
 fn written_digest_and_policy_never_are_not_looked_up() {
     let mut never = service("web:1");
     if let Workload::Docker(image) = &mut never.spec.workload {

@@ -11,7 +11,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::wire::{Kind, codec};
 
-use crate::contract::{ATTACHED_LABEL, RUN_OF_LABEL, ServiceRejection, UNNAMED_RUN};
+use crate::contract::{RUN_OF_LABEL, ServiceRejection, UNNAMED_RUN};
 use crate::snapshot::Batch;
 use crate::view::mounts::{mounts_implicitly, normalize};
 use crate::view::{View, service_key};
@@ -39,9 +39,6 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
         }
     }
     spec.labels.insert(RUN_OF_LABEL.to_string(), key.service.to_string());
-    if spec.labels.contains_key(ATTACHED_LABEL) {
-        spec.constraints.push(dunlin_placement::attach_constraint());
-    }
     spec.restart.condition = RestartCondition::None;
     spec.health = None;
     spec.prefer = Prefer::Ready;

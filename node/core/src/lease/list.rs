@@ -299,8 +299,7 @@ impl Proposer {
     /// Records that a node has the proposal on disk. Returns the next step once enough nodes have.
     pub(crate) fn on_accept(&mut self, from: NodeId, ballot: Ballot, version: u64, now: Instant) -> Option<Step> {
         let Stage::Proposing { ballot: mine, list, deciders, accepts, until } = &mut self.stage else { return None };
-        // Ignore replies that arrive after the promises have expired. Voters that run an earlier release may have
-        // rebooted since, and agreed on another list under a lower ballot.
+        // Ignore replies that arrive after the promises have expired.
         if *mine != ballot || version != list.version || now >= *until {
             return None;
         }
@@ -449,13 +448,9 @@ mod tests {
                     }
                 }
                 Envelope::Promise(n, ballot, accepted) => {
-                    let mut base = self.base.clone();
+                    let base = self.base.clone();
                     let now = self.now;
                     let which = of(&ballot);
-                    if which == 2 {
-                        // This proposer runs an earlier build, which needs a majority of all voters.
-                        base.previous.clear();
-                    }
                     let (_, proposer, next) = &mut self.proposers[which];
                     let next = next.clone();
                     let step = proposer.on_promise(

@@ -13,10 +13,9 @@ use serde::{Deserialize, Serialize};
 
 /// The version of packets about leases and the list of voters.
 const VERSION: u8 = 1;
-/// The version of packets about the records of groups. Version 0.2.0 drops all that follows a message that it does not
-/// know, so these have packets of their own.
+/// The version of packets about the records of groups. A node drops a whole packet of a version that it does not know.
 const GROUP_VERSION: u8 = 2;
-/// The version of packets about a shutdown, which version 0.4.0 does not know.
+/// The version of packets about a shutdown.
 const SHUTDOWN_VERSION: u8 = 3;
 /// The most keys of one `Renew`, so that it fits into a packet.
 pub(crate) const MAX_RENEWED: usize = 100;

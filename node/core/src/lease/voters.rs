@@ -24,7 +24,7 @@ use super::zones::{choose_surplus, find_crowded, rank_by_zone};
 use super::{Barrier, Call, Effect, Leases, PendingAccept, PendingPromise, newest};
 use crate::snapshot::Snapshot;
 use crate::view::View;
-use crate::view::headers::{header_of, zone_of};
+use crate::view::headers::zone_of;
 
 /// With more members down than this, a change of membership does not cause a check of the voters at once.
 const MANY_DOWN: usize = 32;
@@ -254,10 +254,7 @@ impl Leases {
             others.rotate_left(first);
             next_change(list, fitness, others.into_iter())
         } else {
-            // A voter of an earlier version would choose the same node again.
-            let version_of = |node| header_of(view, node).map(|header| &header.version);
-            let may_spread = list.voters.iter().all(|voter| version_of(*voter) == version_of(self.me))
-                && may_unseat_for_sites(view, &fit);
+            let may_spread = may_unseat_for_sites(view, &fit);
             match next_change(list, fitness, fit.iter().copied()) {
                 None if may_spread && !planted(Bug::VotersShareZone) => find_crowded(&list.voters, &fit, zone_of),
                 needed => needed,

@@ -28,7 +28,7 @@ use watch::Watch;
 use crate::contract::{Delivery, DeliveryError, NotifyRejection, Reach, Sighting};
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
-use crate::view::headers::is_there;
+use crate::view::headers::{header_of, is_there};
 
 /// The most incidents of one target. Further problems wait for room, worst first.
 const MAX_INCIDENTS: usize = 500;
@@ -262,12 +262,10 @@ const fn is_revoked(target: &NotifyTarget, error: &DeliveryError) -> bool {
 /// can, and then alone.
 fn candidates(cluster: Snapshot<'_>) -> Vec<NodeId> {
     let view = cluster.view;
-    let can_notify = |node: &NodeId| {
-        let header = view.nodes().get(node).and_then(|known| known.header.as_ref());
-        header.is_some_and(|header| header.can_notify)
+    let able = || {
+        let present = cluster.gossip.members().filter(|(_, state)| is_there(*state)).map(|(node, _)| node);
+        present.filter(|node| header_of(view, *node).is_some())
     };
-    let able =
-        || cluster.gossip.members().filter(|(_, state)| is_there(*state)).map(|(node, _)| node).filter(can_notify);
     let storing: Vec<NodeId> = able().filter(|node| view.can_store(*node)).take(CANDIDATES).collect();
     if storing.is_empty() { able().take(1).collect() } else { storing }
 }

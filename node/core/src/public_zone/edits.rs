@@ -8,13 +8,10 @@ use dunlin_gossip::model::PublicZone;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_routes::HostName;
 
-use super::name_servers;
 use crate::contract::AddressRejection;
 use crate::network::floating::is_valid_hook;
 use crate::snapshot::Batch;
-use crate::text::{listed, node_name};
 use crate::view::View;
-use crate::view::headers::header_of;
 
 /// The longest name of a zone. The names of its servers are up to 41 characters longer, and DNS allows 253.
 const MAX_NAME: usize = 200;
@@ -63,16 +60,6 @@ fn list_warnings(view: &View, zone: &PublicZone) -> Vec<String> {
     let mut warnings = Vec::new();
     if entries.len() == 1 {
         warnings.push(format!("the internet reaches only one node, so {} is lost with that node", zone.name));
-    }
-    if zone.hook.is_some() {
-        return warnings;
-    }
-
-    let older = entries.keys().filter(|node| header_of(view, **node).is_some_and(|header| !header.knows_sites));
-    let older: Vec<String> = older.map(|node| node_name(view, *node)).collect();
-    if !older.is_empty() {
-        let count = name_servers(view, &zone.name).len();
-        warnings.push(format!("the zone has {count} of {} name servers; upgrade {}", entries.len(), listed(older)));
     }
     warnings
 }

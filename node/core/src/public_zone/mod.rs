@@ -87,9 +87,7 @@ pub struct NameServer {
 /// The name servers of a zone, whether they are up or not.
 #[must_use]
 pub fn name_servers(view: &View, zone: &str) -> Vec<NameServer> {
-    let entries = view.sites().entries().iter();
-    let able = entries.filter(|(node, _)| header_of(view, **node).is_some_and(|header| header.knows_sites));
-    let servers = able.map(|(node, address)| NameServer {
+    let servers = view.sites().entries().iter().map(|(node, address)| NameServer {
         node: *node,
         name: format_server_name(zone, *address),
         addresses: public_addresses(view, *node),
@@ -143,8 +141,7 @@ pub fn hook_runner(view: &View) -> Option<NodeId> {
     if !view.sites().entries().keys().any(|node| view.is_up(*node)) {
         return None;
     }
-    let able = live_headers(view).filter(|(_, header)| header.knows_sites).map(|(node, _)| node);
-    able.min_by_key(|node| (!view.sites().is_entry(*node), *node))
+    live_headers(view).map(|(node, _)| node).min_by_key(|node| (!view.sites().is_entry(*node), *node))
 }
 
 /// The first live node that keeps a name alive: one of its name servers, or the node that runs its hook.

@@ -183,27 +183,25 @@ fn notes(view: &View, key: &ServiceKey, port: &ServicePort<'_>) -> Vec<String> {
         notes.push(format!("port {number} is open only on its own hosts; {rival} has it on the others"));
     }
     let mut outside = BTreeSet::new();
-    let mut old = BTreeSet::new();
     let mut without_vxlan = BTreeSet::new();
     for (node, _, alloc) in view.of_service(key).filter(|(node, _, alloc)| runs(alloc) && view.is_up(*node)) {
-        match header_of(view, node).and_then(|header| header.ingress.as_ref()) {
-            _ if alloc.address.is_none() => outside.insert(node),
-            None => old.insert(node),
-            Some(ingress) => !ingress.has_vxlan && without_vxlan.insert(node),
-        };
+        let ingress = header_of(view, node).and_then(|header| header.ingress.as_ref());
+        if alloc.address.is_none() {
+            outside.insert(node);
+        } else if ingress.is_some_and(|ingress| !ingress.has_vxlan) {
+            without_vxlan.insert(node);
+        }
     }
     let names = |nodes: BTreeSet<NodeId>| {
         let names: BTreeSet<String> = nodes.into_iter().map(|node| node_name(view, node)).collect();
         (!names.is_empty()).then(|| listed(names.into_iter().collect()))
     };
-    let hides = |why: &str, nodes| {
-        Some(format!("on {} ({why}) it does not see the address of clients that enter at other nodes", names(nodes)?))
-    };
     notes.extend(names(outside).map(|nodes| {
         format!("on {nodes} it is outside the service network, so other nodes and floating addresses do not lead there")
     }));
-    notes.extend(hides("older dunlin", old));
-    notes.extend(hides("no VXLAN", without_vxlan));
+    notes.extend(names(without_vxlan).map(|nodes| {
+        format!("on {nodes} (no VXLAN) it does not see the address of clients that enter at other nodes")
+    }));
     let is_taken = |(_, header): &(NodeId, &NodeHeader)| header.taken_ports.iter().any(|taken| taken.port == number);
     let taken = names(live_headers(view).filter(is_taken).map(|(node, _)| node).collect());
     notes.extend(taken.map(|nodes| format!("another program has port {number} on {nodes}")));

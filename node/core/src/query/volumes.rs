@@ -22,11 +22,8 @@ use crate::forecast::CopyFigures;
 use crate::text::home_name;
 use crate::text::replica_text;
 use crate::view::View;
-use crate::view::headers::{header_of, is_older};
 use crate::view::processors::warn_of_other_processor;
 
-/// Why a home that has gone back to version 0.2.0 sends no cuts.
-pub(super) const OLDER: &str = "its node runs an older dunlin";
 /// The note on data with failover at a node without a majority.
 pub(super) const OUTVOTED: &str =
     "this node reaches no majority; if the other hosts are up, one of them may be using the data";
@@ -132,7 +129,6 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
         let why = match groups.find_map(|group| group.excluded.get(volume)) {
             _ if view.protection_of(volume).is_none() => None,
             Some(why) => Some(why.as_str()),
-            None if header_of(view, home.node).is_some_and(is_older) => Some(OLDER),
             None if home.implicit.is_some() && view.implicit_users(volume).next().is_some() => {
                 let is_tie =
                     |key| view.services().get(key).is_some_and(|it| view.ties(key, &it.service.spec).contains(volume));
@@ -145,7 +141,6 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     };
     let standby = group.standby.map(|node| home_name(view, node)).unwrap_or_default();
     let (state, note) = match &group.state {
-        _ if view.is_home_downgraded(group) => (CopyStatus::Behind, Some(format!("behind: {OLDER}"))),
         CopyState::Missing(why) => (CopyStatus::Missing, Some(format!("no standby: {why}"))),
         CopyState::Copying => (CopyStatus::Copying, None),
         CopyState::Current => (CopyStatus::Current, None),

@@ -1,6 +1,6 @@
 //! Operators' requests to protect data, to promote its copy, and to restore a point of its history.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -28,7 +28,6 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::text::home_name;
 use crate::text::{listed, node_name};
 use crate::view::View;
-use crate::view::headers::{header_of, is_older};
 use crate::view::mounts::is_within;
 use crate::view::moves::Stage;
 
@@ -50,7 +49,7 @@ pub(crate) fn protect(
         // The level `off` also says that backups may lack data without a home.
         let is_uncopied = level == ProtectionLevel::Off && volume.is_valid() && list_uncopied(view).contains(volume);
         let home = if is_uncopied { None } else { Some(home_of(view, volume)?.node) };
-        // A node of 0.4.0 reads only the first, and chooses by itself if that is the home.
+        // The home comes last, so the first is the home only if no other node is named.
         named.sort_by_key(|node| Some(*node) == home);
         if let Some(home) = home
             && named.first() == Some(&home)
@@ -65,13 +64,6 @@ pub(crate) fn protect(
         let differs = view.copies.protections.iter().filter(|(_, protection)| protection.level != level);
         let own: Vec<String> = differs.filter_map(|(volume, _)| Some(volume.as_ref()?.to_string())).collect();
         warnings.extend((!own.is_empty()).then(|| format!("these keep a level of their own: {}", listed(own))));
-    }
-    let homes = view.volumes().iter().filter(|(name, _)| volume.is_none_or(|volume| volume == *name));
-    let nodes: BTreeSet<NodeId> = homes.map(|(_, home)| home.node).chain(standbys.iter().copied()).collect_set();
-    let older = nodes.into_iter().filter(|node| header_of(view, *node).is_some_and(is_older));
-    let older: Vec<String> = older.map(|node| node_name(view, node)).collect();
-    if level != ProtectionLevel::Off && !older.is_empty() {
-        warnings.push(format!("an older dunlin copies nothing; run `dunlin upgrade` on {}", listed(older)));
     }
     if level == ProtectionLevel::Failover && view.nodes().len() < MIN_VOTERS {
         warnings.push(format!("nothing fails over yet: {}", Unarmed::TooFewVoters));
@@ -156,9 +148,7 @@ pub fn choose_copy(
     if group.is_some_and(|(id, group)| is_outvoted(view, voters, id, group)) && !planted(Bug::OutvotedPromotes) {
         return Err(VolumeRejection::Outvoted { volume, home: home_name(view, home), seconds }.into());
     }
-    let is_recent = group.is_some_and(|(_, group)| {
-        matches!(group.state, CopyState::Current | CopyState::Diverged(_)) && !view.is_home_downgraded(group)
-    });
+    let is_recent = group.is_some_and(|(_, group)| matches!(group.state, CopyState::Current | CopyState::Diverged(_)));
     // The age does not matter for data that a rollback is going to replace.
     let is_replaced = newest.roots.keys().all(|root| view.is_just_rolled_back(root) && view.can_repeat_rollback(root))
         && !view.is_up(home);
@@ -205,9 +195,6 @@ pub(crate) fn restore(
     let refuse = |why: String| VolumeRejection::CannotRestore { volume: volume.clone(), why };
     if !view.is_up(home) {
         return Err(refuse(format!("{} is down; promote the standby first", home_name(view, home))).into());
-    }
-    if header_of(view, home).is_some_and(is_older) {
-        return Err(refuse("its node runs an older dunlin".to_string()).into());
     }
     // A restore that has failed gives way.
     let has_failed = |order: &MoveOrder| {

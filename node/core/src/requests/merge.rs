@@ -4,7 +4,7 @@
 //! wins the register and brings back the old specification. The nodes that accepted the two writes then write the
 //! service once more, with the deploy's specification and the scaling's count.
 //!
-//! The merge is an ordinary write, not a rule that readers apply, so it also works for nodes of older releases. It
+//! The merge is an ordinary write, not a rule that readers apply. It
 //! never chooses between two deploys, or against a rollback or a removal: such conflicts stay in `dunlin conflicts`.
 
 use alloc::collections::BTreeSet;

@@ -51,7 +51,7 @@ use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
 use crate::view::headers::is_there;
 use crate::view::{View, service_key};
-use crate::{forecast, history, lease, secrets, validate};
+use crate::{forecast, history, lease, validate};
 
 /// The timeout for token writes, admissions and other requests that have none of their own.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -330,7 +330,6 @@ impl Node {
         options: &DeployOptions,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
-        secrets::check_readable(&self.view, services.values())?;
         let mut others = self.snapshot().manifest(stack).services;
         if options.restored_stops.is_some() && !others.is_empty() {
             return Err(BackupRejection::Exists { what: alloc::format!("stack {stack}") }.into());

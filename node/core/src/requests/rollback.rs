@@ -28,7 +28,7 @@ use crate::data::deploy::check_rollback;
 use crate::data::homes::home_stamp;
 use crate::data::moves::orders;
 use crate::data::updates::{
-    choose_id, describe_image, find_older_node, has_started, list_services, read_update, version_of, write_update,
+    choose_id, describe_image, has_started, list_services, read_update, version_of, write_update,
 };
 use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
@@ -348,9 +348,6 @@ pub(super) fn plan(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> 
     let view = cluster.view;
     let StackRollback { stack, update: target, sources } = asked;
     RolloutEditor::new(cluster).refuse_during_wave(stack, "deploy the old file again")?;
-    if let Some(node) = find_older_node(view) {
-        return Err(StackRejection::RollsBackWithOlder { node: node_name(view, node) }.into());
-    }
     // Only the request checks routes: once the data is back, a taken name must not keep the stack stopped.
     let earlier = list_targets(view, asked)?.into_iter().map(|it| (it.key, Service::clone(&it.service)));
     crate::http::routes::check_rollback(view, stack, earlier)?;

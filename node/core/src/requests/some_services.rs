@@ -38,7 +38,6 @@ impl Node {
     ) -> Result<(Batch, Vec<String>), Reply> {
         let stack = &key.stack;
         self.rollout_editor().refuse_during_wave(stack, ANOTHER_STACK)?;
-        crate::secrets::check_readable(&self.view, [service])?;
         let mut all = self.copy_services(stack);
         // Names in DNS are compared without regard to case.
         let held = all.keys().find(|held| held.as_str().eq_ignore_ascii_case(key.service.as_str()));

@@ -14,9 +14,7 @@ use crate::contract::{Power, Reply, ServiceRejection};
 use crate::requests::merge::specification;
 use crate::rollout::RolloutEditor;
 use crate::snapshot::{Batch, Snapshot};
-use crate::text::node_name;
-use crate::view::headers::header_of;
-use crate::view::{View, service_key};
+use crate::view::service_key;
 
 /// The batch that stops or starts services.
 pub(super) fn plan(
@@ -41,7 +39,6 @@ pub(super) fn plan(
         let stopped = latest_stop(cluster, key).filter(|_| current.count() == Some(0));
         let mode = match (power, stopped) {
             (Power::Off { grace }, _) => {
-                check_hosts_keep_data(cluster.view, key)?;
                 let mode = sizes::apply(cluster, key, stopped.map_or(current, |stopped| stopped.mode));
                 batch.push((RecordId::stopped(key), Some(codec::encode(&Stopped { mode, grace }))));
                 without_replicas(current)
@@ -85,17 +82,6 @@ pub(super) fn stop_new<'a>(
         service.mode = without_replicas(service.mode);
     }
     batch
-}
-
-/// Release 0.2.0 deletes the unnamed volumes of a container that stops, and does not tell whether it has any.
-fn check_hosts_keep_data(view: &View, key: &ServiceKey) -> Result<(), ServiceRejection> {
-    let is_container = view.services().get(key).is_some_and(|current| current.service.spec.workload.image().is_some());
-    let mut hosts = view.of_service(key).filter(|(.., alloc)| is_container && alloc.holds_resources());
-    // Every later release can notify.
-    match hosts.find(|(node, ..)| header_of(view, *node).is_some_and(|header| !header.can_notify)) {
-        Some((node, ..)) => Err(ServiceRejection::StopsOnOldNode { key: key.clone(), node: node_name(view, node) }),
-        None => Ok(()),
-    }
 }
 
 /// The mode with which a stopped service starts. `current` has the effect of restarts and rollbacks since the stop.

@@ -20,7 +20,6 @@ use super::moves::are_nested;
 use super::network::values;
 use super::updates::Updates;
 use super::{Table, View};
-use crate::view::headers::{header_of, is_older};
 use crate::view::mounts::is_cache_folder;
 
 /// The records about second copies.
@@ -153,12 +152,6 @@ impl View {
         let protections = &self.copies.protections;
         let protection = protections.get(&Some(volume.clone())).or_else(|| protections.get(&None));
         protection.filter(|protection| protection.level != ProtectionLevel::Off)
-    }
-
-    /// True if a group's home has stopped to keep its record true, because it runs an older version now.
-    #[must_use]
-    pub fn is_home_downgraded(&self, group: &DataGroup) -> bool {
-        header_of(self, group.home).is_some_and(is_older)
     }
 
     /// True if a group's home still has some of its data. The record of a group that has moved says nothing.

@@ -98,7 +98,7 @@ impl View {
 
     /// The nodes that could run all these services if they ran nothing else. A node that is down, drained, cordoned or
     /// faulty counts too. Otherwise the members would part while it is away.
-    pub(crate) fn suitable_nodes(&self, members: &[Member<'_>]) -> BTreeSet<NodeId> {
+    fn suitable_nodes(&self, members: &[Member<'_>]) -> BTreeSet<NodeId> {
         let constraints: Vec<ConstraintSet<'_>> = members.iter().map(|(_, spec)| ConstraintSet::of(spec)).collect();
         let needed = least_needed_by(members);
         let suits = |node: &NodeId| {

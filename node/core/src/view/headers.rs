@@ -22,16 +22,6 @@ pub(crate) fn zone_of(view: &View, node: NodeId) -> Option<&str> {
     view.nodes().get(&node)?.header.as_ref()?.labels.get("zone").map(|zone| zone.as_str())
 }
 
-/// True for a node of version 0.2.0 in the service network. Outside the network it looks like any other.
-pub(crate) const fn is_older(header: &NodeHeader) -> bool {
-    header.network.is_some() && header.ingress.is_none()
-}
-
-/// True if a node records updates, and waits for their points. Each release after 0.3.0 does, and can forward ports.
-pub(crate) const fn knows_updates(header: &NodeHeader) -> bool {
-    header.can_forward_ports
-}
-
 /// True if a member is alive or suspect, so a write can wait for it.
 pub(crate) const fn is_there(state: MemberState) -> bool {
     matches!(state, MemberState::Alive | MemberState::Suspect)

@@ -16,7 +16,7 @@ pub(super) struct Stops {
 }
 
 impl View {
-    /// The stop of a service, if it still has no replicas. An older node starts a service and leaves the record.
+    /// The stop of a service, if it still has no replicas. A concurrent write may have started it and left the record.
     #[must_use]
     pub fn stop_of(&self, key: &ServiceKey) -> Option<&Stopped> {
         self.stops.records.get(key).filter(|_| self.services.get(key).is_some_and(is_idle))

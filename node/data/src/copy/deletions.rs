@@ -125,7 +125,7 @@ struct MassDeletion {
     point: Option<String>,
     is_over: bool,
     has_later_writes: bool,
-    /// Reset once the point is saved. Version 0.4.0 saves it as for a deletion.
+    /// Reset once the point is saved.
     #[serde(default)]
     reasons: Reasons,
 }
@@ -195,7 +195,7 @@ impl Deletions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).at(&file)?,
         };
-        // Version 0.3.0 does not know this file, and may have applied the journal meanwhile.
+        // Version 0.3.0, which ignores this file, may have run since and applied the journal.
         last.take_if(|last| last.point.is_none() && last.before.epoch != ledger.epoch);
         Ok(Self { file, last, run: None, written: BTreeMap::new(), recent: BTreeMap::new() })
     }

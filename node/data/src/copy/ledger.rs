@@ -144,7 +144,7 @@ pub(super) struct Ledger {
     /// The lineages of the last two streams, each with the number that its cuts exceed.
     #[serde(default)]
     pub(super) lineages: [(u64, Lineages); 2],
-    /// A digest of the last cut's token, and of the boot in which it came. An older version drops it.
+    /// A digest of the last cut's token, and of the boot in which it came.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<u64>,
 }

@@ -29,7 +29,7 @@ use crate::packing::Unpacker;
 use crate::staging::{Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
 use crate::wire::{
-    Abilities, Channel, Command, Commit, Description, HASHES_PER_MESSAGE, Reply, Shape, digest_known, read_frame,
+    Channel, Command, Commit, Description, HASHES_PER_MESSAGE, Reply, Shape, digest_known, encode_flags, read_frame,
     read_payload,
 };
 
@@ -78,8 +78,6 @@ pub(super) struct Receiver<'a> {
     first_cuts: Vec<FirstCut>,
     counts_at_gap: Counts,
     receipt_at_gap: Option<Receipt>,
-    /// True if the sender is of a version that has tails.
-    knows_tails: bool,
     unapplied: Unapplied,
     selected: usize,
     direct: Applier,
@@ -123,7 +121,6 @@ impl<'a> Receiver<'a> {
             first_cuts: roots.iter().map(|_| FirstCut::default()).collect(),
             counts_at_gap: Counts::default(),
             receipt_at_gap: None,
-            knows_tails: false,
             unapplied: Unapplied::default(),
             selected: 0,
             unpacker: Unpacker::default(),
@@ -163,6 +160,7 @@ impl<'a> Receiver<'a> {
                 Command::List { bytes, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => self.list(bytes, size)?,
                 Command::Known { token, digests } => self.add_known(token, digests),
                 Command::Token(token) => self.token = bind_to_boot(token),
+                // A sender of 0.5.0 asks in this way whether it may resume.
                 Command::Describe { blocks, .. } if blocks.is_empty() => self.reply(&Reply::Done)?,
                 Command::Describe { path, blocks, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => {
                     self.describe(&PathBuf::from(path), &blocks, size)?;
@@ -178,10 +176,7 @@ impl<'a> Receiver<'a> {
                     self.receipt_at_gap = receipt.take();
                     self.counts_at_gap = self.copy.deletions.lock().copy_counts();
                 }
-                Command::TailObstacle(obstacle) => {
-                    self.knows_tails = true;
-                    *self.copy.tail_obstacle.lock() = obstacle;
-                }
+                Command::TailObstacle(obstacle) => *self.copy.tail_obstacle.lock() = obstacle,
                 Command::FreezeCause(cause) => *self.copy.freeze_cause.lock() = cause,
                 Command::Suspect => {
                     self.journal.forget_gap();
@@ -335,9 +330,6 @@ impl<'a> Receiver<'a> {
         }
         self.prepare_commit()?;
         self.is_saved = false;
-        if !self.knows_tails {
-            *self.copy.tail_obstacle.lock() = Some("its home runs an older version".to_owned());
-        }
 
         // No stream may change the copy under the token of another. The journal has no cut yet.
         if self.number.is_none() && self.copy.ledger.lock().token != self.token {
@@ -423,8 +415,7 @@ impl<'a> Receiver<'a> {
         }
         self.known = Vec::new();
         self.staging().check_room(wanted.saturating_sub(present))?;
-        self.channel
-            .queue(&Abilities { takes_tails: true, takes_renames, takes_notes: true, resumes: true }.encode(), &[]);
+        self.channel.queue(&encode_flags(takes_renames), &[]);
         self.reply(&Reply::Done)
     }
 

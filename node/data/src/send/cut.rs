@@ -242,7 +242,7 @@ impl Sender {
     fn report_freezes(&mut self) -> Result<(), CopyError> {
         self.last_freeze.take_if(|(at, _)| at.elapsed() > FREEZE_NOTICE);
         let cause = self.last_freeze.as_ref().map(|(_, cause)| cause.to_string());
-        if cause != self.reported_freeze && self.sources.iter().all(|source| source.abilities.takes_notes) {
+        if cause != self.reported_freeze {
             self.channel.send_now(&Command::FreezeCause(cause.clone()))?;
             self.reported_freeze = cause;
         }

@@ -13,7 +13,7 @@ use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::root::{measure, read_mark};
 use crate::tree::Entry;
-use crate::wire::{Abilities, Command, HASHES_PER_MESSAGE, Reply, digest_known};
+use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, digest_known, takes_renames};
 
 /// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
 const MAX_ADOPTED_NUMBER: u64 = 1 << 62;
@@ -28,19 +28,17 @@ impl Sender {
         self.number = self.number.max(held);
 
         // The last stream has ended by now, so its log has all revocations that matter.
-        let mut known = log.as_deref().map_or(Ok(None), |log| self.read_known(log, held))?;
+        let mut known = log.as_deref().and_then(|log| self.read_known(log, held));
         let mut has_resumed = false;
         for (root, bytes) in sizes.into_iter().enumerate() {
             self.channel.queue(&Command::Select(root as u32), &[]);
             let mut files = known.as_mut().map_or_else(KnownFiles::new, |known| self.announce_known(root, known));
             let announced = files.len();
             self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
-            self.sources[root].abilities = self.read_list(root, &mut files)?;
+            self.sources[root].takes_renames = self.read_list(root, &mut files)?;
             has_resumed |= files.len() < announced;
         }
-        if self.sources.iter().any(|source| source.abilities.takes_tails) {
-            self.channel.queue(&Command::TailObstacle(None), &[]);
-        }
+        self.channel.queue(&Command::TailObstacle(None), &[]);
 
         let mut token = None;
         if has_resumed && let Some(known) = known {
@@ -50,9 +48,7 @@ impl Sender {
             self.passes = if has_same_roots { known.passes } else { [Pass::later(false), Pass::now(true)] };
             token = Some(known.token);
         }
-        if let Some(path) = log
-            && self.sources.iter().all(|source| source.abilities.resumes)
-        {
+        if let Some(path) = log {
             self.resume_log = Some(ResumeLog::new(path, token));
             if let Err(error) = self.rewrite_log(held) {
                 // The first cut without a token voids the old log.
@@ -81,21 +77,15 @@ impl Sender {
     }
 
     /// Reads the last stream's log and adopts its size of blocks, if a receiver with the cut `held` may resume it.
-    fn read_known(&mut self, path: &Path, held: u64) -> Result<Option<Known>, CopyError> {
+    fn read_known(&mut self, path: &Path, held: u64) -> Option<Known> {
         let known = Known::read(path).unwrap_or_else(|error| {
             tracing::info!(?path, ?error, "cannot read the log of the last stream, and compares all data");
             None
         });
         // Data that has grown much needs larger blocks, or its hashes would take too much memory.
-        let Some(known) = known.filter(|it| it.number <= held && it.block_size >= self.block_size / 2) else {
-            return Ok(None);
-        };
-        self.channel.send_now(&Abilities::ask_to_resume())?;
-        if !matches!(self.read_reply()?, Reply::Done) {
-            return Ok(None);
-        }
+        let known = known.filter(|it| it.number <= held && it.block_size >= self.block_size / 2)?;
         self.block_size = known.block_size;
-        Ok(Some(known))
+        Some(known)
     }
 
     /// Tells the receiver which files of a root it need not read, and returns them.
@@ -109,8 +99,9 @@ impl Sender {
         files
     }
 
-    /// Fills the index of a root. The known files that the receiver confirms move there.
-    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<Abilities, CopyError> {
+    /// Fills the index of a root. The known files that the receiver confirms move there. Returns true if the root
+    /// takes renames.
+    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<bool, CopyError> {
         let mut blocks = Vec::new();
         loop {
             self.progress.advance(0)?;
@@ -126,7 +117,7 @@ impl Sender {
                     let copied = known.remove(path.as_ref()).ok_or(CopyError::Protocol)?;
                     self.sources[root].index.insert(path.as_ref(), copied);
                 }
-                Reply::Done => return Ok(Abilities::decode(&blocks)),
+                Reply::Done => return Ok(takes_renames(&blocks)),
                 _ => return Err(CopyError::Protocol),
             }
         }

@@ -42,7 +42,7 @@ impl Sender {
             let Some(lineage) = &source.lineage else { continue };
             // If the agent's disk takes no writes, the root is marked itself.
             let owed = source.owed_mark.as_deref().and_then(|path| OwedMark::lock(path).ok());
-            // An agent that stops cancels its streams, and then writes the marks that are owed.
+            // A stream that is cancelled must not write after the next offer has paid the owed marks.
             self.progress.advance(0)?;
 
             if !to_mark.contains(&source.number)

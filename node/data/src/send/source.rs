@@ -25,7 +25,7 @@ use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::staging::CopyId;
 use crate::tree::{Entry, Identity, rebase, remove_below, rename_below, stamp_of};
-use crate::wire::{Abilities, Command, Kind, Shape};
+use crate::wire::{Command, Kind, Shape};
 use crate::write_events::wait_for_lock;
 
 /// A long round waits for the locks of its entries once it has visited this many, so that their paths need no memory.
@@ -84,7 +84,8 @@ pub(super) struct Source {
     vanished: BTreeMap<PathBuf, Hint>,
     /// The entries that rounds have looked at, and for whose locks the sender has yet to wait.
     pub(super) visited: BTreeSet<PathBuf>,
-    pub(super) abilities: Abilities,
+    /// False if the copy spans Btrfs subvolumes, which no rename leaves.
+    pub(super) takes_renames: bool,
     /// The large files whose writes are known by range.
     pub(super) followed: BTreeMap<PathBuf, Followed>,
     pub(super) cloner: Cloner,
@@ -124,7 +125,7 @@ impl Source {
             hints: [(PathBuf::new(), Hint::Tree)].into(),
             vanished: BTreeMap::new(),
             visited: BTreeSet::new(),
-            abilities: Abilities::default(),
+            takes_renames: false,
             followed: BTreeMap::new(),
             deferred: BTreeSet::new(),
             clones: BTreeMap::new(),
@@ -252,7 +253,7 @@ impl Source {
     /// The path that a folder has in the copy, if a rename to `path` is possible and worth its cost.
     fn find_old_path(&self, round: &Round<'_>, path: &Path, folder: &Entry) -> Option<PathBuf> {
         let old = round.watcher.as_ref()?.find_path(self.number, folder)?;
-        let is_possible = self.abilities.takes_renames && self.index.has_folder(&old) && !path.starts_with(&old);
+        let is_possible = self.takes_renames && self.index.has_folder(&old) && !path.starts_with(&old);
         (is_possible && self.index.weigh(&old) >= round.renames_from).then_some(old)
     }
 

@@ -183,7 +183,7 @@ impl Sender {
 
     /// Makes a cut, and starts a tail from it if that is wanted and possible. The receiver learns why it is not.
     pub(super) fn cut_with_tail(&mut self) -> Result<CutOutcome, CopyError> {
-        let wants_tail = self.wants_tail && self.sources.iter().all(|source| source.abilities.takes_tails);
+        let wants_tail = self.wants_tail;
         if !wants_tail && self.changed_at.elapsed() > TRACKING {
             self.tracker = None;
         }

@@ -238,22 +238,6 @@ fn renamed_folder_is_not_sent_again() {
     assert_eq!(hosts.group_copy.points().unwrap().len(), 0);
 }
 
-#[test]
-fn receiver_without_abilities_gets_no_tail_and_no_rename() {
-    let mut hosts = Hosts::new();
-    fill_folder(&hosts);
-    let mut sender = hosts.connect();
-    sender.forget_abilities();
-    sender.wants_tail = true;
-    make_cut(&mut sender);
-    assert!(!sender.has_tail());
-
-    fs::rename(hosts.path("original/m"), hosts.path("original/a")).unwrap();
-    make_cut(&mut sender);
-    hosts.assert_same();
-    assert!(hosts.sent() > 200 * BLOCK);
-}
-
 /// Prints the time from a write until the receiver's journal has its gap.
 #[test]
 #[ignore = "a measurement"]

@@ -23,16 +23,6 @@ use crate::blocking::blocking;
 const OWED: &str = "owed";
 
 impl Drivers {
-    /// Gives each folder the mark of its last cut, because an older version of the agent would offer it as it is.
-    pub async fn write_owed_marks(&self) {
-        let Ok(mut files) = fs::read_dir(self.shared.engine.dirs.marked().join(OWED)).await else { return };
-        while let Ok(Some(file)) = files.next_entry().await {
-            if let Ok(Err(error)) = on_thread(move || write_owed_mark(&file.path(), None)).await {
-                tracing::warn!(%error, "cannot mark a folder");
-            }
-        }
-    }
-
     /// The data that this node has marked and still has, except for that in `known`, and for old copies with a note.
     pub async fn list_marked(&self, known: &BTreeSet<VolumeName>) -> Vec<VolumeName> {
         let mut found = Vec::new();

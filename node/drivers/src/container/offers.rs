@@ -48,10 +48,9 @@ pub struct Offer {
     /// True if the home keeps the copy itself. That serves history and backups even if it could not be renamed in.
     #[serde(skip)]
     pub is_to_itself: bool,
-    /// True if the home can leave out a new root that the other node cannot take. Version 0.3.0 cannot.
-    #[serde(default)]
+    /// True if the home can leave out a new root that the other node cannot take.
     pub may_exclude: bool,
-    /// The id of the boot in which the offering host runs. Version 0.4.0 sends none.
+    /// The id of the boot in which the offering host runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
     /// Describes how the engine maps the users of containers to those of the host. Empty if it does not.

@@ -84,7 +84,7 @@ impl Drivers {
         let files = findings.iter().filter(|(_, found)| found.as_ref().is_some_and(|found| found.kind == Kind::File));
         let files = files.map(|(name, _)| name.0.clone()).collect();
         let databases = blocking(move || Ok(paths::select_databases(files))).await.unwrap_or_default();
-        Report { findings, containers, image_volumes, renamed, databases, changed: [] }
+        Report { findings, containers, image_volumes, renamed, databases }
     }
 }
 

@@ -15,7 +15,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use dunlin_data::{ControlGroup, FREEZE_LIMIT};
+use dunlin_data::ControlGroup;
 use nix::unistd::setsid;
 use serde::Deserialize;
 
@@ -60,9 +60,9 @@ impl Drop for Throttled {
     }
 }
 
-/// The groups to freeze, the time limit, and the groups to throttle. An agent of 0.4.0 sends only the first two.
+/// The groups to freeze, the time limit, and the groups to throttle.
 #[derive(PartialEq, Eq, Debug, Deserialize)]
-struct Request(Vec<ControlGroup>, Duration, #[serde(default)] Vec<ControlGroup>);
+struct Request(Vec<ControlGroup>, Duration, Vec<ControlGroup>);
 
 pub(super) fn run() -> io::Result<()> {
     close_inherited_fds();
@@ -73,17 +73,11 @@ pub(super) fn run() -> io::Result<()> {
     serve(&UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
 
-/// An agent of 0.3.0 sends no limit. It starts this freezer if its program has been replaced.
-fn parse_request(line: &str) -> serde_json::Result<Request> {
-    serde_json::from_str(line)
-        .or_else(|_| serde_json::from_str(line).map(|groups| Request(groups, FREEZE_LIMIT, Vec::new())))
-}
-
 fn serve(mut agent: &UnixStream) -> io::Result<()> {
     let mut input = BufReader::new(agent);
     let mut line = String::new();
     while input.read_line(&mut line)? > 0 {
-        let Request(groups, limit, others) = parse_request(&std::mem::take(&mut line))?;
+        let Request(groups, limit, others) = serde_json::from_str(&std::mem::take(&mut line))?;
         let deadline = Instant::now() + limit;
         let throttled = Throttled::begin(others);
         let frozen = Frozen(groups.into_iter().map(|group| Freeze::begin(group, deadline)).collect());
@@ -110,6 +104,8 @@ fn serve(mut agent: &UnixStream) -> io::Result<()> {
 mod tests {
     use std::fs;
 
+    use dunlin_data::FREEZE_LIMIT;
+
     use super::*;
 
     /// Has a freezer freeze a file that stands in for a group of version 1, and runs `then` with the socket.
@@ -119,7 +115,7 @@ mod tests {
         fs::write(&state, "THAWED").unwrap();
         let (mut agent, socket) = UnixStream::pair().unwrap();
         let freezer = std::thread::spawn(move || serve(&socket));
-        let request = ([ControlGroup::V1(folder.path().into())], FREEZE_LIMIT);
+        let request = ([ControlGroup::V1(folder.path().into())], FREEZE_LIMIT, [(); 0]);
         writeln!(agent, "{}", serde_json::to_string(&request).unwrap()).unwrap();
         let mut answer = [0];
         agent.read_exact(&mut answer).unwrap();
@@ -127,12 +123,6 @@ mod tests {
         then(agent);
         let _ends_either_way = freezer.join().unwrap();
         fs::read_to_string(state).unwrap()
-    }
-
-    #[test]
-    fn request_of_an_older_agent_gets_the_usual_limit() {
-        let usual = Request(vec![ControlGroup::V2("/a".into())], FREEZE_LIMIT, Vec::new());
-        assert_eq!(parse_request(r#"[{"V2":"/a"}]"#).unwrap(), usual);
     }
 
     #[test]

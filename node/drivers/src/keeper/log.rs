@@ -92,11 +92,6 @@ impl LogWriter {
         self.dropped
     }
 
-    /// Ends the times, so that output which a keeper of an older release appends does not get the last one.
-    pub(super) fn close(mut self) {
-        self.stamp(None, false);
-    }
-
     fn stamp(&mut self, time_ns: Option<u64>, is_restart: bool) {
         if let Some(times) = self.times.as_mut().filter(|_| self.file.is_some()) {
             times.append(Stamp { offset: self.size, time_ns, is_restart });

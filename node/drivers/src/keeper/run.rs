@@ -134,7 +134,6 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         }
         Err(failure) => {
             log.note(&failure);
-            log.close();
             cgroup::remove(&spec.cgroups);
             let ended = ExitRecord { version: 1, exit: Exit::Lost, failed: Some(failure.clone()), oom_killed: false };
             let written = record::write(here, EXIT, &ended);
@@ -431,7 +430,6 @@ impl Keeper {
         if self.watchdog.as_ref().is_some_and(LeaseWatchdog::is_expired) {
             self.log.note("its lease is over: it was killed, since too few voters were heard in time");
         }
-        self.log.close();
         let oom_killed = cgroup::has_oom_kill(&self.spec.cgroups);
         cgroup::remove(&self.spec.cgroups);
         let written = record::write(here, EXIT, &ExitRecord { version: 1, exit, failed: None, oom_killed });

@@ -308,15 +308,6 @@ impl Runner {
         let failure = match self.exec.spawn_keeper(&live.dir, lock) {
             Err(error) => format!("its keeper {keeper} could not be started: {error}"),
             Ok(mut link) => match timeout_at(Instant::now() + time_limit, link.next()).await {
-                // The binary may have been replaced by an older release.
-                Ok(Some(Reply::Status(status))) if is_leased && status.lease.is_none() => {
-                    let _asked = link.send(Request::Kill).await;
-                    let _ended = wait_for_unlock(&live.dir, EXIT_TIMEOUT).await;
-                    format!(
-                        "its keeper {keeper} knows no leases, so it must not run under partition: majority: start this agent \
-                         again, so that both are of one release"
-                    )
-                }
                 Ok(Some(Reply::Status(_))) => {
                     live.link = Some(link);
                     return Ok(live);

@@ -38,7 +38,7 @@ pub(crate) enum Job {
     Find(BTreeSet<VolumeName>),
     /// For a new home. The answer has the new paths of the data that was in the way.
     Install { access: Access, part: Part },
-    /// For any node but one of version 0.3.0. The answer has a `BackupTransfer` for each target.
+    /// For any node. The answer has a `BackupTransfer` for each target.
     ListTransfers,
 }
 

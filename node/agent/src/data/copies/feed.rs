@@ -20,7 +20,6 @@ use super::peers::SAVE_BEFORE;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
-use crate::upgrade::trial::is_on_trial;
 
 /// The time between two cuts of data that changes, and of data that does not.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,8 +45,6 @@ const MAX_BACK_OFF: Duration = Duration::from_secs(600);
 
 /// The pause between two looks for the cut that an update waits for.
 const CUT_POLL: Duration = Duration::from_millis(20);
-/// The time that an agent which stops gives a sleeping disk to take a mark.
-const MARK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Gets the result of a check: the first difference, if there is one.
 type CheckReply = oneshot::Sender<Result<Option<String>, MoveFailure>>;
@@ -85,12 +82,9 @@ impl Agent {
         }
     }
 
-    /// Ends the streams before the agent does, and leaves each folder with the mark of its last cut.
-    pub(crate) async fn end_feeds(&mut self) {
+    /// Ends the streams before the agent does.
+    pub(crate) fn end_feeds(&mut self) {
         self.transfers.feeds.clear();
-        if tokio::time::timeout(MARK_TIMEOUT, self.drivers.write_owed_marks()).await.is_err() {
-            tracing::warn!("a folder lacks the mark of its last cut; start this version again before a downgrade");
-        }
     }
 
     pub(crate) fn carry_out_copy(&mut self, command: CopyCommand) {
@@ -265,13 +259,7 @@ impl Feed {
                 Refusal::Failed(failure) => FeedOutcome::Failed(failure),
             })?;
         self.report(FeedOutcome::Accepted { copy_age, lineages: list_lineages(&offer.data()) }).await;
-        let mut originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
-        if is_on_trial() {
-            // If this agent fails, its predecessor returns, which may not know of owed marks.
-            for original in &mut originals {
-                original.owed_mark = None;
-            }
-        }
+        let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;
         let copy_pause = transfer.copy_pause;

@@ -49,7 +49,7 @@ pub(crate) struct HeldCopy {
     /// True if recent cuts have found no change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_idle: bool,
-    /// True if that node takes the writes between two cuts. Version 0.3.0 does not.
+    /// Always true. Without it, a node of 0.5.0 says that the copy gets no writes between two cuts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) takes_tails: bool,
     /// Why the home sends no such writes.

@@ -6,7 +6,6 @@ use std::path::Path;
 use dunlin_core::contract::MoveFailure;
 use dunlin_drivers::mount_points::{find_bare, find_mount_point};
 use dunlin_drivers::on_thread;
-use dunlin_peer::PeerError;
 
 use super::peers::{BARE_MOUNT_POINT, MISSING_PATHS};
 use super::{Copier, Peer};
@@ -43,11 +42,7 @@ impl Copier {
 
         let mounted = paths.into_iter().filter_map(|path| find_mount_point(Path::new(&path)).map(|at| (path, at)));
         let mount_points = on_thread(move || mounted.collect()).await?;
-        match BARE_MOUNT_POINT.ask(&self.net, peer.id, &mount_points).await {
-            Ok(bare) => Ok(bare.map(|mount_point| format!("that host has not mounted {mount_point}"))),
-            // Version 0.3.0 does not know the question.
-            Err(PeerError::Refused(_)) => Ok(None),
-            Err(error) => Err(peer.judge(error)),
-        }
+        let bare = BARE_MOUNT_POINT.ask(&self.net, peer.id, &mount_points).await.map_err(|error| peer.judge(error))?;
+        Ok(bare.map(|mount_point| format!("that host has not mounted {mount_point}")))
     }
 }

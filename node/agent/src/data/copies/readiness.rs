@@ -1,35 +1,13 @@
 //! Has a standby fetch the images of its services, and asks hosts which images they have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use dunlin_core::contract::{CopyReport, Input, Preparation, Readiness};
 use dunlin_gossip::id::NodeId;
 use dunlin_peer::PeerError;
-use dunlin_transport::Net;
 
 use super::peers::{FETCH_IMAGES, INSPECT_IMAGES};
 use super::{Copier, Peer};
-
-/// Those of these images that a peer has, each with its architecture. None if its engine does not answer.
-pub(crate) async fn inspect_images(
-    net: &Net,
-    node: NodeId,
-    images: &BTreeSet<String>,
-) -> Result<Option<BTreeMap<String, String>>, PeerError> {
-    match INSPECT_IMAGES.ask(net, node, images).await {
-        Err(PeerError::Refused(_)) => {}
-        answer => return answer,
-    }
-
-    // Version 0.4.0 does not know the question. A fetch that may not pull succeeds only for an image that is there.
-    let mut present = BTreeMap::new();
-    for image in images {
-        if FETCH_IMAGES.ask(net, node, &[(image.clone(), false)].into()).await? == Ok(true) {
-            present.insert(image.clone(), String::new());
-        }
-    }
-    Ok(Some(present))
-}
 
 impl Copier {
     /// Carries out [`CopyCommand::Prepare`](dunlin_core::contract::CopyCommand::Prepare).
@@ -58,7 +36,7 @@ impl Copier {
     async fn fetch_images(&self, node: NodeId, images: &BTreeMap<String, bool>) -> Result<Readiness, PeerError> {
         Ok(match FETCH_IMAGES.ask(&self.net, node, images).await? {
             Ok(true) => {
-                let present = inspect_images(&self.net, node, &images.keys().cloned().collect()).await?;
+                let present = INSPECT_IMAGES.ask(&self.net, node, &images.keys().cloned().collect()).await?;
                 present.map_or(Readiness::Fetching, Readiness::Ready)
             }
             Ok(false) => Readiness::Fetching,

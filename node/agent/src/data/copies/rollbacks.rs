@@ -12,7 +12,7 @@ use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, PointId, StackName, VolumeName};
 use dunlin_host::clock;
-use dunlin_peer::{PeerError, Query};
+use dunlin_peer::Query;
 use serde::{Deserialize, Serialize};
 
 use super::Copier;
@@ -53,10 +53,9 @@ fn list_restores(view: &View, sources: BTreeMap<VolumeName, PointId>) -> BTreeMa
 }
 
 impl Copier {
-    /// Asks each home of a rollback's data. Returns a warning for each home that cannot check.
-    pub(crate) async fn check_homes(&self, rollback: StackRollback) -> Result<Vec<String>, Rejection> {
+    /// Asks each home of a rollback's data whether it can restore that.
+    pub(crate) async fn check_homes(&self, rollback: StackRollback) -> Result<(), Rejection> {
         let StackRollback { stack, sources, .. } = rollback;
-        let mut warnings = Vec::new();
         for (home, restores) in self.agent.run(|agent| list_restores(agent.node.view(), sources)).await? {
             let node = self.agent.run(move |agent| agent.peer(home).name).await?;
             let answer = if home == self.me {
@@ -66,17 +65,12 @@ impl Copier {
             };
             let why = match answer {
                 Ok(Ok(())) => continue,
-                // Version 0.4.0 does not know the question.
-                Err(PeerError::Refused(_)) => {
-                    warnings.push(format!("the older dunlin on {node} has not checked that it can restore the data"));
-                    continue;
-                }
                 Ok(Err(failure)) => failure.to_string(),
                 Err(error) => error.to_string(),
             };
             return Err(StackRejection::RestoreWouldFail { stack, node, why }.into());
         }
-        Ok(warnings)
+        Ok(())
     }
 
     /// Checks the places of this node's data, their writers, and the room on their disks.
@@ -128,12 +122,8 @@ impl Copier {
             return self.measure_point(restore.clone()).await;
         }
         let peer = self.ask(move |agent| agent.peer(holder)).await?;
-        match MEASURE_POINT.ask(&self.net, holder, restore).await {
-            Ok(sizes) => sizes.map_err(|failure| peer.blame(failure)),
-            // Version 0.4.0 does not know the question.
-            Err(PeerError::Refused(_)) => Ok(Sizes::new()),
-            Err(error) => Err(peer.judge(error)),
-        }
+        let sizes = MEASURE_POINT.ask(&self.net, holder, restore).await.map_err(|error| peer.judge(error))?;
+        sizes.map_err(|failure| peer.blame(failure))
     }
 
     /// Answers [`MEASURE_POINT`].

@@ -15,7 +15,7 @@ pub(super) enum Outcome {
     Upgraded,
     /// It ran the file already.
     Current,
-    /// Its agent is too old, so the command must run on its host.
+    /// It last ran a version that is too old, and counts as down.
     TooOld,
     /// Its agent's `--upgrades` refuses the upgrade.
     Refused,
@@ -120,7 +120,7 @@ impl Report {
         let skipped = self.names(&[Outcome::TooOld, Outcome::Refused, Outcome::Unreachable])?;
         let remedy = self.names(&[Outcome::TooOld]).map_or_else(
             || "repeat the command when these nodes are up and accept upgrades".to_owned(),
-            |names| format!("copy the file to {names}, and run `sudo ./FILE upgrade ./FILE` on each"),
+            |names| format!("stop the agent on {names}, replace its binary by hand, and start it again"),
         );
         new(format!("not upgraded: {skipped}"), &remedy)
     }

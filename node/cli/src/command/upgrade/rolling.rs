@@ -1,4 +1,4 @@
-//! Upgrades agents that can upgrade themselves: prepares all of them, then switches one at a time.
+//! Upgrades the selected agents: prepares all of them, then switches one at a time.
 
 use std::fs::File;
 use std::thread;
@@ -100,7 +100,7 @@ impl Run<'_> {
         }
         report.add(&node.node, &node.id, node.binary.as_ref().map(|binary| binary.digest.clone()));
         let (outcome, detail) = match node.binary {
-            None if node.too_old => (Outcome::TooOld, "its agent is too old; run `dunlin upgrade` on that host".into()),
+            None if node.too_old => (Outcome::TooOld, "it last ran a version that is too old".into()),
             None => (Outcome::Unreachable, node.error.unwrap_or_default()),
             Some(binary) if binary.digest == self.digest => {
                 (Outcome::Current, format!("it runs {} already", short(self.digest)))

@@ -1,7 +1,5 @@
 //! Rejections with external secrets and configs. None repeats a value.
 
-use alloc::string::String;
-
 use super::table::rejections;
 use crate::contract::limits::{MAX_SECRET_NAME, MAX_SECRET_VALUE, MAX_SECRETS};
 use crate::contract::secrets::SecretKey;
@@ -13,9 +11,6 @@ rejections! {
         "invalid-secret" (BadRequest) {
             InvalidName => error("a name must have 1 to {} letters, digits, '_', '.' and '-'", MAX_SECRET_NAME),
             LargeValue => error("a value may have {} KiB", MAX_SECRET_VALUE >> 10) remedy("put it into a volume"),
-            BinaryOnOldNode { path: String, node: String } =>
-                error("{path} is not UTF-8, which the older dunlin on {node} cannot read")
-                remedy("upgrade or remove that node"),
         }
         /// The cluster has as many secrets and configs as it may have.
         "too-many-secrets" (TooMany) {

@@ -38,12 +38,6 @@ rejections! {
             UnderRepair { key: ServiceKey, run: ServiceKey } =>
                 error("{run} still uses the data of {key}") remedy("wait for it, or end it: dunlin down {run}"),
         }
-        /// A stop would delete the unnamed volumes of a container, because its node runs an older release.
-        "stop-loses-data" (BadRequest) {
-            StopsOnOldNode { key: ServiceKey, node: String } =>
-                error("the older dunlin on {node} would delete the unnamed volumes of {key}")
-                remedy("upgrade that node; or, if they may be lost, scale the service to 0"),
-        }
         /// The rollout is paused already.
         "already-paused" (BadRequest) {
             AlreadyPaused => error("the rollout is paused already") remedy("dunlin rollout resume"),

@@ -134,14 +134,11 @@ rejections! {
                 error("no node that is up has the point of {stack} from before update {id} (down: {down})")
                 remedy("start {down} and try again; `dunlin volume history` has other points"),
         }
-        /// A rollback is in the way, or an older node is in the way of one.
+        /// A rollback is in the way.
         "rollback-blocked" (Unavailable) {
             RollingBack { stack: StackName } =>
                 error("stack {stack} is being rolled back with its data")
                 remedy("try again in a minute, or end its restore with `dunlin volume move VOLUME --cancel`"),
-            RollsBackWithOlder { node: String } =>
-                error("the older dunlin on {node} records no updates")
-                remedy("run `dunlin upgrade`, or roll back single services"),
         }
         /// A rollback would take back data that another stack needs.
         "rollback-shares-data" (BadRequest) {

@@ -12,7 +12,6 @@ use crate::data::deploy::host_paths::list_written;
 use crate::data::deploy::protection::{is_worth_copying, list_homeless};
 use crate::text::home_name;
 use crate::view::View;
-use crate::view::headers::{header_of, is_older};
 
 /// Whether backups have a volume or folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,8 +32,6 @@ fn judge(view: &View, volume: &VolumeName, home: &Home) -> Coverage {
         Coverage::Declined
     } else if view.protection_of(volume).is_none() {
         Coverage::Missing("backups are made from a standby, and it has none".to_string())
-    } else if header_of(view, home.node).is_some_and(is_older) {
-        Coverage::Missing("its node runs an older dunlin".to_string())
     } else {
         groups.find_map(|group| group.excluded.get(volume)).cloned().map_or(Coverage::Wanted, Coverage::Missing)
     }

@@ -39,9 +39,7 @@ pub fn read_status(state: &State, name: &str, now: Wall) -> BackupStatus {
 /// the lowest id. After failures the live nodes take turns, because one of them may not reach the bucket.
 #[must_use]
 pub fn choose_coordinator(view: &View, target: &BackupTarget, status: &BackupStatus) -> NodeId {
-    // Every release that can notify can also back up.
-    let able = live_headers(view).filter(|(node, header)| header.can_notify && view.can_store(*node));
-    let able: Vec<NodeId> = able.map(|(node, _)| node).collect();
+    let able: Vec<NodeId> = live_headers(view).map(|(node, _)| node).filter(|node| view.can_store(*node)).collect();
     let next = || able.get((status.attempts as usize).checked_rem(able.len())?).copied();
     let running = status.running_on.filter(|node| able.contains(node));
     target.node.or(running).or_else(next).unwrap_or_else(|| view.me())

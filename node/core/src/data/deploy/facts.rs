@@ -155,15 +155,12 @@ pub struct Report {
     /// The `VOLUME` paths of each queried image that the node has.
     #[serde(default)]
     pub image_volumes: BTreeMap<String, BTreeSet<String>>,
-    /// The writers that have one of [`Inquiry::written`] under an earlier name. Version 0.4.0 does not say.
+    /// The writers that have one of [`Inquiry::written`] under an earlier name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renamed: Vec<RenamedMount>,
-    /// The queried paths that are SQLite databases. Version 0.4.0 does not say.
+    /// The queried paths that are SQLite databases.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub databases: BTreeSet<String>,
-    /// Version 0.2.0 rejects a report without this field. Its own lists of changed files are ignored.
-    #[serde(skip_deserializing)]
-    pub changed: [(); 0],
 }
 
 /// A writable mount of a running container, whose source has been renamed since the container started.
@@ -191,7 +188,7 @@ pub struct Container {
     pub is_of_project: bool,
     /// The queried paths and volumes that the container mounts for writing.
     pub writes: BTreeSet<VolumeName>,
-    /// The queried paths that lie in a folder which the container mounts for writing. Version 0.3.0 does not say.
+    /// The queried paths that lie in a folder which the container mounts for writing.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub writes_around: BTreeSet<VolumeName>,
 }

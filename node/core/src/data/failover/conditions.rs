@@ -15,7 +15,6 @@ use super::visitors::{is_on_only_entry, lacks_live_entry};
 use crate::data::moves::check_members;
 use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::{header_of, is_older};
 use crate::view::mounts::is_within;
 use crate::view::moves::{Stage, is_restore};
 
@@ -31,8 +30,6 @@ pub(crate) enum Unarmed {
     TooFewVoters,
     /// The cluster has enough live nodes, but has not made them voters yet.
     NewNodes,
-    /// This voter or standby runs a version that cannot do its part.
-    OlderNode(String),
     NoCurrentCopy,
     /// The services also need this data, which has no copy.
     NotCopied(VolumeName),
@@ -64,7 +61,6 @@ impl Unarmed {
     pub(crate) fn remedy(&self, volume: &str) -> String {
         match self {
             Self::TooFewVoters => "dunlin token create".to_string(),
-            Self::OlderNode(_) => "dunlin upgrade FILE --all".to_string(),
             Self::NoCurrentCopy | Self::Immovable(_) | Self::Moving => "dunlin volume ls".to_string(),
             Self::NotCopied(name) if name.is_folder() => format!(
                 "dunlin volume protect failover {name} # or start without it: x-dunlin.cache with `protect: off`"
@@ -86,7 +82,6 @@ impl fmt::Display for Unarmed {
         match self {
             Self::TooFewVoters => f.write_str("that needs three nodes; any small third one will do"),
             Self::NewNodes => f.write_str("nodes have just joined, and need half a minute to count for a majority"),
-            Self::OlderNode(node) => write!(f, "{node} runs an older dunlin"),
             Self::NoCurrentCopy => f.write_str("it has no current copy on another node"),
             Self::NotCopied(name) => write!(f, "its services also need {name}, which has no copy"),
             Self::Concern(text) | Self::Immovable(text) => f.write_str(text),
@@ -130,18 +125,14 @@ pub(crate) fn awaits_takeover(view: &View, id: GroupId, group: &DataGroup) -> bo
 pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, Unarmed> {
     let standby = group.standby.filter(|node| *node != group.home).ok_or(Unarmed::NoCurrentCopy)?;
     let is_same_data = group.members.iter().all(|(name, since)| view.is_home_of(group.home, name, *since));
-    if !is_same_data || view.is_home_downgraded(group) {
+    if !is_same_data {
         return Err(Unarmed::NoCurrentCopy);
     }
     if is_on_only_entry(view, group) {
         return Err(Unarmed::OnlyEntry(node_name(view, group.home)));
     }
-    let uncopied = view.find_uncopied(group);
-    if let Some(name) = uncopied.iter().find(|name| !view.is_expendable(name)) {
+    if let Some(name) = view.find_uncopied(group).iter().find(|name| !view.is_expendable(name)) {
         return Err(Unarmed::NotCopied(name.clone()));
-    }
-    if header_of(view, standby).is_some_and(|header| !header.can_leave_caches) && !uncopied.is_empty() {
-        return Err(Unarmed::OlderNode(node_name(view, standby)));
     }
     check_members(view, &group.members).map_err(Unarmed::Immovable)?;
     Ok(standby)
@@ -158,9 +149,6 @@ pub(crate) fn find_standby(
     if voters.len() < MIN_VOTERS {
         let has_enough = view.count_candidates() >= MIN_VOTERS;
         return Err(if has_enough { Unarmed::NewNodes } else { Unarmed::TooFewVoters });
-    }
-    if let Some(older) = voters.iter().find(|node| header_of(view, **node).is_some_and(is_older)) {
-        return Err(Unarmed::OlderNode(node_name(view, *older)));
     }
     // The standby goes on getting cuts while the data moves there, or a restore fetches its point.
     let feeds_standby = |order: &MoveOrder| {

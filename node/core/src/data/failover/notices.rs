@@ -16,7 +16,7 @@ use crate::lease::message::Message;
 
 /// The pause between two notices.
 const RESEND: Duration = Duration::from_millis(250);
-/// A home that has not answered for this long is out of reach, or is of version 0.4.0 or earlier.
+/// A home that has not answered for this long is out of reach.
 const SILENCE: Duration = Duration::from_secs(5);
 /// How long a home waits for its own shutdown before it disarms (a guess at the spread between hosts on one UPS).
 const DISARM_DELAY: Duration = Duration::from_secs(3);

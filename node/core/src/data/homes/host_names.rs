@@ -40,7 +40,7 @@ pub(crate) fn choose(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation) ->
         return known;
     }
 
-    // The last host may have failed before it could record the name, or may run version 0.3.0.
+    // The last host may have failed before it could record the name, or have run version 0.3.0.
     let started = cluster.view.of_replica(replica).filter(|(.., alloc)| alloc.ready_once || alloc.endpoint.is_some());
     let last = started.max_by_key(|(.., alloc)| alloc.epoch);
     Some(last.map_or(id, |(_, last, alloc)| alloc.host_name.unwrap_or(last)))

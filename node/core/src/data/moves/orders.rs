@@ -21,7 +21,6 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::text::home_name;
 use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::{header_of, is_older};
 use crate::view::implicit::is_superseded;
 use crate::view::mounts::is_within;
 use crate::view::moves::{DataSet, Stage};
@@ -57,9 +56,6 @@ pub(crate) fn order(
     }
     if !view.is_up(from) {
         return Err(VolumeRejection::HomeIsDown { volume: volume.clone(), home: home_name(view, from) }.into());
-    }
-    if header_of(view, from).is_some_and(is_older) {
-        return Err(refuse("its node runs an older dunlin; run `dunlin upgrade`").into());
     }
     if is_superseded(home) {
         return Err(refuse("its service has continued with other data").into());
@@ -159,9 +155,7 @@ pub(crate) fn choose_target(
     wanted: Option<NodeId>,
 ) -> Result<NodeId, String> {
     let check = |node: NodeId| {
-        let is_old = header_of(view, node).is_some_and(is_older);
-        let obstacle = is_old.then(|| "it runs an older dunlin".to_string()).or_else(|| find_obstacle(view, set, node));
-        obstacle.map_or(Ok(node), |why| Err(format!("{}: {why}", node_name(view, node))))
+        find_obstacle(view, set, node).map_or(Ok(node), |why| Err(format!("{}: {why}", node_name(view, node))))
     };
     if let Some(node) = wanted {
         return check(node);

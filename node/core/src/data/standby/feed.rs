@@ -563,7 +563,7 @@ impl Feed {
         } else if able().next().is_some() {
             "the other nodes are on this machine; name one with `dunlin volume protect standby --on NODE`".to_string()
         } else {
-            "the other nodes are drained, have no container engine, or run an older dunlin".to_string()
+            "the other nodes are drained, or have no container engine".to_string()
         }
     }
 }

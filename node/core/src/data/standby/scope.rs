@@ -16,7 +16,7 @@ use dunlin_gossip::model::{DriverKind, NodeHeader, Protection, ProtectionLevel, 
 use crate::exposure::is_private;
 use crate::text::quoted;
 use crate::view::View;
-use crate::view::headers::{header_of, is_older, live_headers};
+use crate::view::headers::{header_of, live_headers};
 
 /// The protection of each volume that has its own, and that of the cluster under `None`.
 pub(crate) type Protections = BTreeMap<Option<VolumeName>, Protection>;
@@ -99,7 +99,7 @@ pub(crate) fn may_span_sites(view: &View) -> bool {
 
 /// True if a node is able to be a standby, wherever it is.
 pub(crate) fn can_keep_copies(view: &View, node: NodeId, header: &NodeHeader) -> bool {
-    header.drivers.contains(&DriverKind::Docker) && !is_older(header) && !view.is_drained(node)
+    header.drivers.contains(&DriverKind::Docker) && !view.is_drained(node)
 }
 
 /// The setting that counts for a volume, unless it is off. The first part is the volume if the setting is its own.

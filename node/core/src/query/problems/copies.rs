@@ -16,7 +16,7 @@ use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, 
 use crate::data::standby::scope::list_named;
 use crate::engine::Node;
 use crate::query::SubjectKind;
-use crate::query::volumes::{OLDER, OUTVOTED};
+use crate::query::volumes::OUTVOTED;
 use crate::text::home_name;
 use crate::text::quoted;
 use crate::text::{listed, node_name, span};
@@ -68,7 +68,7 @@ fn is_left_cache(view: &View, old: &OldData) -> bool {
 /// The lost node's problem that explains the state of a group's copy.
 fn find_cause_of_state(node: &Node, group: &DataGroup) -> Option<String> {
     let view = node.view();
-    if matches!(group.state, CopyState::Diverged(_)) || view.is_home_downgraded(group) {
+    if matches!(group.state, CopyState::Diverged(_)) {
         return None;
     }
     if let Some(standby) = group.standby.filter(|standby| *standby != group.home) {
@@ -129,9 +129,6 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             let also = if group.standby.is_some_and(|node| view.is_up(node)) { "" } else { ", and is down too" };
             let text = format!("is on {home}, which is down; {standby} is its standby{also}");
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
-        }
-        _ if view.is_home_downgraded(group) => {
-            Some(of_all(ProblemReason::StandbyBehind, format!("has no current copy on {standby}: {OLDER}"), list))
         }
         CopyState::Copying | CopyState::Current if group.standby == Some(group.home) && has_other_host(view) => {
             let text = format!("has its copy only on {home}, because no other node in its LAN can take it");

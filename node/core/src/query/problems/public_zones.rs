@@ -20,7 +20,7 @@ pub(in crate::query) fn of_zone(view: &View, zone: &PublicZone) -> Option<Proble
     }
 
     let text = if view.sites().entries().keys().any(|node| view.is_up(*node)) {
-        "is not served: the nodes that the internet reaches need an upgrade"
+        "is not served: all its name servers are down"
     } else {
         "leads nowhere: the internet reaches no live node"
     };

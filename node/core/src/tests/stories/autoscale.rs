@@ -25,7 +25,7 @@ fn web(max: u32) -> Service {
 
 /// Three nodes, and a service that has grown to six replicas.
 fn grown(max: u32) -> Cluster {
-    let mut cluster = Cluster::prepared(3, |_, host| host.header.can_notify = true);
+    let mut cluster = Cluster::new(3);
     written(&cluster.deploy(0, &[("web", web(max))]));
     cluster.until("it runs", 10, |f| f.is_up("web", 3));
     load(&mut cluster, 590, 25);
@@ -214,16 +214,6 @@ fn maximum_and_lack_of_room_are_problems_while_they_last() {
 }
 
 #[test]
-fn old_node_blocks_autoscaling_and_is_named() {
-    let mut cluster = Cluster::prepared(3, |n, host| host.header.can_notify = n != 2);
-    written(&cluster.deploy(0, &[("web", web(10))]));
-    cluster.kill(2);
-    load(&mut cluster, 900, 60);
-    assert_eq!(size(&cluster), 3);
-    assert!(problems(&cluster).contains("does not follow its load: n2 runs a version before 0.3.0"));
-}
-
-#[test]
 fn deploy_without_autoscale_sets_the_size_and_the_record_goes() {
     let mut cluster = grown(10);
     written(&cluster.deploy(0, &[("web", service(2))]));
@@ -248,7 +238,7 @@ fn deploy_in_waves_keeps_a_pinned_size_until_its_wave_has_passed() {
 
 #[test]
 fn wave_replaces_added_replicas_that_start_first() {
-    let mut cluster = Cluster::prepared(3, |_, host| host.header.can_notify = true);
+    let mut cluster = Cluster::new(3);
     let mut policy = RolloutPolicy::default();
     policy.update.order = UpdateOrder::StartFirst;
     written(&cluster.deploy_with(0, &[("web", web(20))], policy));
@@ -288,7 +278,7 @@ fn crash_of_an_added_replica_does_not_roll_back_a_finished_deploy() {
 
 #[test]
 fn undo_to_a_revision_without_autoscale_keeps_the_size() {
-    let mut cluster = Cluster::prepared(3, |_, host| host.header.can_notify = true);
+    let mut cluster = Cluster::new(3);
     for revision in [service(3), web(10)] {
         written(&cluster.deploy(0, &[("web", revision)]));
         load(&mut cluster, 590, 90);

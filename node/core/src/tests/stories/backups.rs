@@ -28,7 +28,6 @@ const KEEP: Retention = Retention { last: 1, hourly: 0, daily: 2, weekly: 2, mon
 
 pub(super) fn with_engines(nodes: usize) -> Cluster {
     Cluster::prepared(nodes, |_, host| {
-        host.header.can_notify = true;
         host.header.drivers.push(DriverKind::Docker);
     })
 }

@@ -287,7 +287,7 @@ fn check_conflict_of_secrets(first_byte: u8, name: &str) {
             Workload::Docker(Image { image: "db".into(), entrypoint: None, command: None, working_dir: None, options });
         service
     };
-    let mut cluster = partition(Cluster::prepared(2, |_, host| host.header.can_forward_ports = true));
+    let mut cluster = partition(Cluster::new(2));
     cluster.deploy(0, &[("web", of_secret("hunter2")), ("db", service(1))]);
     cluster.run(Duration::from_millis(10));
     cluster.deploy(1, &[("web", of_secret("swordfish")), ("db", service(1))]);

@@ -143,14 +143,13 @@ fn application_survives_the_loss_of_its_home_only_if_it_is_armed() {
 }
 
 /// A cluster in which `db` mounts `data` and the folder `/films`, and lists a path as a cache.
-pub(super) fn run_with_films(cache: &str, can_leave_caches: bool) -> Cluster {
+pub(super) fn run_with_films(cache: &str) -> Cluster {
     let mut db = mounting(&["data", "/films"], &["/films"]);
     db.spec.caches = vec![cache.to_string()];
     db.spec.workload.mounts_mut()[0].source =
         MountSource::Host(HostPath { path: "/films".into(), create: true, ..HostPath::default() });
     let mut cluster = Cluster::prepared(3, |_, host| {
         host.header.drivers.push(DriverKind::Docker);
-        host.header.can_leave_caches = can_leave_caches;
     });
     cluster.deploy(0, &[("db", db)]);
     cluster.until("it is up", 20, |f| f.is_up("db", 1));
@@ -169,28 +168,20 @@ fn with_films(cluster: &Cluster) -> (View, String) {
 #[test]
 fn application_survives_without_an_uncopied_folder_only_if_it_lists_that_as_a_cache() {
     for (cache, survives) in [("/films", true), ("/films/thumbnails", false), ("/", false)] {
-        let (view, home) = with_films(&run_with_films(cache, true));
+        let (view, home) = with_films(&run_with_films(cache));
         assert_eq!(lose_with_voters(&view, |name| name == home).applications[0].survives, survives, "{cache}");
     }
 }
 
 #[test]
-fn application_with_a_cache_folder_does_not_survive_with_an_older_standby() {
-    let (view, home) = with_films(&run_with_films("/films", false));
-    assert!(!lose_with_voters(&view, |name| name == home).applications[0].survives);
-    let standby = find_standby(&view, &[0, 1, 2].map(id), GROUP, &view.data_groups()[&GROUP], None);
-    assert_matches!(standby, Err(Unarmed::OlderNode(_)));
-}
-
-#[test]
 fn forecast_of_a_takeover_names_the_cache_that_stays_behind() {
-    let (view, home) = with_films(&run_with_films("/films", true));
+    let (view, home) = with_films(&run_with_films("/films"));
     assert_eq!(lose_with_voters(&view, |name| name == home).data[0].without, ["/films"]);
 }
 
 #[test]
 fn takeover_lists_the_cache_that_it_leaves_and_reuses_that_of_the_target() {
-    let (mut view, _) = with_films(&run_with_films("/films", true));
+    let (mut view, _) = with_films(&run_with_films("/films"));
     let films = volume("/films");
     let group = view.data_groups()[&GROUP].clone();
     let to = group.standby.expect("a standby");

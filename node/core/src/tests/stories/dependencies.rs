@@ -253,7 +253,7 @@ fn undo_does_not_wait_for_dependencies() {
 #[test]
 fn rollback_of_a_stack_starts_a_service_once_its_step_has_ended() {
     for exit in [Exit::Code(0), Exit::Code(1)] {
-        let mut cluster = Cluster::prepared(3, |_, host| host.header.can_forward_ports = true);
+        let mut cluster = Cluster::new(3);
         for version in ["1", "2"] {
             let mut services = shop(version);
             services[1].1.spec.pre_start_for = version.parse().ok().map(dunlin_gossip::model::RevisionId);

@@ -22,7 +22,6 @@ fn start(nodes: usize, servers: usize) -> Cluster {
     let mut cluster = Cluster::prepared(nodes, |_, host| {
         host.header.drivers.push(DriverKind::Docker);
         host.header.labels = Default::default();
-        host.header.knows_sites = true;
     });
     for n in 0..nodes {
         let is_reached = n < servers;
@@ -152,15 +151,6 @@ fn replacement_serves_on_while_the_replica_of_a_rebooted_entry_is_not_ready() {
 #[test]
 fn private_replica_on_the_entry_yields_to_the_newer_claim() {
     assert_ne!(find_host_after_outage(&mut start(3, 1), "shop.lan"), 0);
-}
-
-#[test]
-fn epochs_decide_between_public_replicas_while_an_owner_knows_no_sites() {
-    let mut cluster = start(3, 1);
-    let mut header = cluster.hosts[0].header.clone();
-    header.knows_sites = false;
-    cluster.enqueue(0, Duration::ZERO, Input::Host(header.into()));
-    assert_ne!(find_host_after_outage(&mut cluster, PUBLIC), 0);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn outage_after_a_service_has_moved_is_no_effect_of_the_lost_host() {
 
 #[test]
 fn cache_that_stays_on_a_lost_host_is_an_effect_of_its_loss() {
-    let mut cluster = run_with_films("/films", true);
+    let mut cluster = run_with_films("/films");
     let other = lose_host(&mut cluster);
     let view = &mut cluster.hosts[other].node.as_mut().expect("it runs").view;
     let home = view.volumes()[&volume("/films")].clone();

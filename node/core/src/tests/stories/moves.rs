@@ -173,7 +173,7 @@ fn service_follows_its_data_and_comes_back() {
 
 #[test]
 fn move_back_uses_the_cache_that_stayed_on_the_former_home() {
-    let (mut world, home) = World::around(run_with_films("/films", true), "db");
+    let (mut world, home) = World::around(run_with_films("/films"), "db");
     let former = (home + 1) % 3;
     let films = volume("/films");
     for host in &mut world.cluster.hosts {

@@ -24,7 +24,7 @@ fn add(cluster: &mut Cluster, name: &str, target: NotifyTarget) -> Reply {
 
 /// A cluster with the target `ops`.
 fn start(nodes: usize) -> Cluster {
-    let mut cluster = Cluster::prepared(nodes, |_, host| host.header.can_notify = true);
+    let mut cluster = Cluster::new(nodes);
     written(&add(&mut cluster, "ops", target(NotifyFormat::Webhook)));
     cluster
 }
@@ -208,7 +208,7 @@ fn same_incident_is_repeated_if_the_sender_dies_before_it_records_the_delivery()
 
 #[test]
 fn restart_of_all_agents_neither_repeats_nor_ends_a_problem() {
-    let mut cluster = Cluster::prepared(3, |_, host| host.header.can_notify = true);
+    let mut cluster = Cluster::new(3);
     let hasty = NotifyTarget { interval: Duration::from_secs(1), ..target(NotifyFormat::Webhook) };
     written(&add(&mut cluster, "ops", hasty));
     cluster.kill(2);
@@ -338,15 +338,6 @@ fn only_node_tells_once_that_its_disk_hangs() {
 }
 
 #[test]
-fn node_of_an_earlier_version_is_never_the_sender() {
-    let mut cluster = Cluster::prepared(3, |n, host| host.header.can_notify = n == 2);
-    written(&add(&mut cluster, "ops", target(NotifyFormat::Webhook)));
-    break_services(&mut cluster, &["web"]);
-    cluster.run(LONG);
-    assert_eq!(messages(&cluster), ["n2: +shop/web"]);
-}
-
-#[test]
 fn failure_of_one_target_is_told_to_those_that_take_warnings() {
     let mut cluster = start(1);
     written(&add(&mut cluster, "pager", NotifyTarget { is_errors_only: true, ..target(NotifyFormat::Ntfy) }));
@@ -361,7 +352,7 @@ fn failure_of_one_target_is_told_to_those_that_take_warnings() {
 
 #[test]
 fn heartbeat_comes_from_one_node_and_outlives_it() {
-    let mut cluster = Cluster::prepared(3, |_, host| host.header.can_notify = true);
+    let mut cluster = Cluster::new(3);
     written(&add(&mut cluster, "pulse", target(NotifyFormat::Heartbeat)));
     cluster.run(3 * INTERVAL);
     cluster.kill(0);
@@ -404,7 +395,7 @@ fn seventeenth_target_is_refused() {
 #[test]
 fn pauses_after_404_outgrow_five_minutes_only_for_a_chat_service() {
     for (format, seconds) in [(NotifyFormat::Discord, 512), (NotifyFormat::Webhook, 300)] {
-        let mut cluster = Cluster::prepared(1, |_, host| host.header.can_notify = true);
+        let mut cluster = Cluster::new(1);
         written(&add(&mut cluster, "ops", target(format)));
         cluster.hosts[0].delivery_result =
             Err(DeliveryError { text: "it answers 404".to_owned(), retry_after: None, status: Some(404) });

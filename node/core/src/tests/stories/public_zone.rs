@@ -6,7 +6,7 @@ use dunlin_gossip::model::{Exposure, FaultKind, NodeIngress};
 
 use super::*;
 use crate::public_zone::{healthy_addresses, healthy_entries, hook_runner, name_servers};
-use crate::query::{self, PublicZoneRow, ZoneRecordRow};
+use crate::query::{self, PublicZoneRow};
 use crate::tests::stories::cluster::Host;
 use crate::view::View;
 
@@ -19,7 +19,6 @@ fn outside(n: usize) -> IpAddr {
 /// Node 0 is behind a NAT, and the three others are entries.
 fn cluster_with(prepare: impl Fn(usize, &mut Host)) -> Cluster {
     let mut cluster = Cluster::prepared(4, |n, host| {
-        host.header.knows_sites = true;
         host.header.ingress = Some(NodeIngress::default());
         prepare(n, host);
     });
@@ -96,16 +95,6 @@ fn drained_entry_and_entry_without_a_proxy_are_left_out_unless_no_better_one_is_
 
     cluster.kill(2);
     cluster.until("the drained entry is the answer", 60, |it| healthy_entries(view(it)) == [id(1)]);
-}
-
-#[test]
-fn entry_of_an_earlier_version_is_an_answer_but_no_name_server() {
-    let mut cluster = cluster_with(|n, host| host.header.knows_sites = n == 1);
-    written(&add(&mut cluster, ZONE, None));
-    let row = rows(&cluster).remove(0);
-    assert_eq!(row.entries, ["n1", "n2", "n3"]);
-    let server = "ns-198-51-100-1.example.com";
-    assert_eq!(row.records, [ZoneRecordRow::new(ZONE, "NS", server), ZoneRecordRow::new(server, "A", "198.51.100.1")]);
 }
 
 #[test]

@@ -33,8 +33,6 @@ fn db(version: u32) -> Service {
 fn deploy_versions(versions: &[u32]) -> Cluster {
     let mut cluster = Cluster::prepared(3, |_, host| {
         host.header.drivers.push(DriverKind::Docker);
-        host.header.can_notify = true;
-        host.header.can_forward_ports = true;
     });
     for version in versions {
         written(&cluster.deploy(0, &[("db", db(*version))]));

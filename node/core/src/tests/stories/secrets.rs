@@ -1,6 +1,6 @@
 //! The cluster's secrets: a value that a deploy stores never replaces one that an operator has stored.
 
-use dunlin_gossip::model::{ContainerFile, ContainerOption, FileContent, Image, Sealed, StoredSecret, Workload};
+use dunlin_gossip::model::{Sealed, StoredSecret};
 use dunlin_gossip::time::Wall;
 
 use super::*;
@@ -47,30 +47,4 @@ fn created_secret_wins_over_a_concurrent_deploy_on_another_node() {
     add(&mut cluster, 0, secret(1, false));
     add(&mut cluster, 1, secret(2, true));
     assert_all_nodes_have(&mut cluster, &secret(1, false));
-}
-
-#[test]
-fn binary_secret_is_refused_while_an_older_node_is_a_member() {
-    let mount = |bytes: &[u8]| {
-        let file = ContainerFile {
-            target: "/key".to_owned(),
-            content: FileContent(bytes.to_vec()),
-            uid: 0,
-            gid: 0,
-            mode: 0o400,
-        };
-        let options = vec![ContainerOption::Secrets(vec![file])];
-        let mut service = service(1);
-        service.spec.workload =
-            Workload::Docker(Image { image: "db".into(), entrypoint: None, command: None, working_dir: None, options });
-        service
-    };
-    let mut cluster = Cluster::prepared(2, |n, host| host.header.can_forward_ports = n == 0);
-    cluster.run(Duration::from_secs(2));
-    written(&cluster.deploy(0, &[("web", mount(b"text"))]));
-
-    cluster.cut.insert((0, 1));
-    cluster.run(Duration::from_secs(30));
-    let (_, error) = refused(&cluster.deploy(0, &[("web", mount(b"\xff"))]));
-    assert!(error.contains("older dunlin on n1"), "{error}");
 }

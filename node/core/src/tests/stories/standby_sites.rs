@@ -142,7 +142,7 @@ fn cloud_host_that_was_chosen_before_the_sites_were_known_needs_consent() {
 }
 
 #[test]
-fn standby_stays_when_an_older_node_rewrites_the_level() {
+fn standby_stays_when_the_level_is_written_without_consent() {
     let mut cluster = start_with_data(&RENTED);
     protect(&mut cluster);
     let standby = group_of(&cluster).standby.expect("a standby");

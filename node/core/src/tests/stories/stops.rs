@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_gossip::model::{
-    Dependency, DriverKind, Image, Job, Mode, RestartCondition, Service, StartCondition, Workload,
-};
+use dunlin_gossip::model::{Dependency, Job, Mode, RestartCondition, Service, StartCondition};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::Kind;
 
@@ -199,23 +197,4 @@ fn service_without_its_dependency_starts_in_a_new_stack() {
     let mut cluster = Cluster::new(2);
     written(&deploy(&mut cluster, &[("app", after("db", StartCondition::Healthy))], keep_others()));
     cluster.until("it runs", 20, |cluster| cluster.is_up("app", 1));
-}
-
-#[test]
-fn stop_of_a_container_is_refused_only_on_an_older_release() {
-    for is_new in [false, true] {
-        let mut cluster = Cluster::prepared(1, |_, host| {
-            host.header.drivers.push(DriverKind::Docker);
-            host.header.can_notify = is_new;
-        });
-        let mut web = service(1);
-        let image =
-            Image { image: "i".into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
-        web.spec.workload = Workload::Docker(image);
-        web.spec.ports.clear();
-        written(&cluster.deploy(0, &[("web", web)]));
-        cluster.until("it runs", 10, |cluster| count_running(cluster) == 1);
-        let stop = Request::Switch { services: [key("web")].into(), power: OFF, ack: Ack::All, timeout: TIMEOUT };
-        assert_eq!(matches!(send(&mut cluster, stop), Reply::Written(_)), is_new);
-    }
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::model::{
-    Affinity, Constraint, ConstraintOp, DriverKind, NodeNetwork, RolloutPolicy, Service, ServiceName, Taint,
-    TaintEffect, Toleration, TunnelInfo, TunnelKind, UpdateOrder, UpdatePolicy,
+    Affinity, Constraint, ConstraintOp, DriverKind, RolloutPolicy, Service, ServiceName, Taint, TaintEffect,
+    Toleration, UpdateOrder, UpdatePolicy,
 };
 use dunlin_gossip::time::Duration;
 
@@ -268,15 +268,8 @@ fn member_retries_on_the_only_node_after_a_refusal() {
 }
 
 #[test]
-fn deploy_warns_if_a_node_of_the_last_release_suits_a_member() {
-    let tunnel = TunnelInfo { public_key: [1; 32], port: 7401, kind: TunnelKind::Kernel };
-    let network = NodeNetwork { tunnel, subnets: Vec::new() };
-    let mut cluster = Cluster::prepared(2, |n, host| host.header.network = (n == 1).then(|| network.clone()));
-    let plan = deploy_from(&mut cluster, 0, "/p", &group(|_, _| {}));
-    assert!(plan.notes.is_empty(), "{:?}", plan.notes);
-    assert!(plan.warnings.join("\n").contains("the older dunlin on n1 does not keep"), "{:?}", plan.warnings);
-
-    let plan = deploy_from(&mut cluster, 0, "/p", &group(|_, member| member.spec.constraints.push(in_zone(0))));
+fn deploy_notes_that_a_group_runs_on_one_host() {
+    let plan = deploy_from(&mut Cluster::new(2), 0, "/p", &group(|_, _| {}));
     assert_eq!(plan.notes, ["back-a, back-b, front talk through their host, so they run on one host"]);
 }
 

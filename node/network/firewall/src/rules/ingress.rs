@@ -48,7 +48,7 @@ impl LocalFacts {
 
 /// A table that keeps everything but the tunnel's packets from the VXLAN device's socket.
 ///
-/// It is a table of its own, because an agent of release 0.2.0 replaces the main table and leaves the device.
+/// It is a table of its own, so that it guards the device while the main table is missing.
 pub(crate) fn vxlan_guard(config: &Config) -> Contents {
     let tunnel = &config.tunnel_device;
     let guard = rules![
@@ -61,7 +61,7 @@ pub(crate) fn vxlan_guard(config: &Config) -> Contents {
 
 /// A table that refuses clients who address the proxy's ports themselves. `None` if the proxy has no port.
 ///
-/// It is a table of its own, because an agent of release 0.2.0 replaces the main table and leaves the proxy running.
+/// It is a table of its own, so that it guards the proxy while the main table is missing.
 pub(crate) fn proxy_guard(facts: &LocalFacts) -> Option<Contents> {
     let ports = facts.proxy_ports.iter().map(|((port, _), number)| format!("{} . {number}", port.protocol.as_str()));
     let guard = rules!["ct status dnat accept", "ct state new meta l4proto . th dport @ports reject"];

@@ -358,7 +358,7 @@ fn localhost_and_ipv6_are_redirected_to_the_proxy_which_nobody_reaches_directly(
     assert!(lab.lan.is_refused("[fd00::1]:40000"));
     assert_eq!(lab.one.diagnose(), []);
     lab.one.net.run("nft delete table inet dunlin-1a2b");
-    assert!(lab.lan.is_refused("192.0.2.1:40000"), "an agent of 0.2.0 replaces only the main table");
+    assert!(lab.lan.is_refused("192.0.2.1:40000"), "the guard needs no main table");
     lab.one.firewall.set_local_facts(LocalFacts::default());
     lab.apply();
     assert!(!lab.one.net.run("nft list tables").contains("proxy"));

@@ -66,8 +66,7 @@ impl Tun {
 
     pub(super) fn attach(name: &str) -> io::Result<Self> {
         let file = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
-        // A device keeps its header size, and release 0.2.0 expects the short one. That release cannot attach to a
-        // device with `IFF_MULTI_QUEUE` and replaces it, so only such a device gets the long header.
+        // A device that release 0.2.0 has left lacks `IFF_MULTI_QUEUE`, and keeps its short header.
         let allows_long_header = match select_device(&file, name, libc::IFF_MULTI_QUEUE) {
             Err(Errno::EINVAL) => select_device(&file, name, 0).map(|()| false)?,
             selected => selected.map(|()| true)?,

@@ -1,4 +1,4 @@
-//! Tests a cluster that mixes an earlier release with this build. Each version admits the other and runs what the
+//! Tests a cluster that mixes the previous release with this build. Each version admits the other and runs what the
 //! other deploys. Every host is upgraded and downgraded without restarting a workload. [`command`] does that with
 //! `dunlin upgrade`, under HTTP load.
 //!

@@ -33,8 +33,7 @@ impl<'a> NodeMap<'a> {
     pub(super) fn new(restore: Restore<'a>, chosen: &BTreeMap<String, String>) -> Result<Self, BackupRejection> {
         let Restore { view, saved, summary, .. } = restore;
         let live = view.nodes().iter().filter(|(id, _)| view.is_up(**id) && !view.is_drained(**id));
-        let headers = live.filter_map(|(id, known)| Some((*id, known.header.as_deref()?.clone())));
-        let headers = headers.filter(|(_, header)| header.can_notify).collect();
+        let headers = live.filter_map(|(id, known)| Some((*id, known.header.as_deref()?.clone()))).collect();
         let mut map = Self { saved, headers, by_name: BTreeMap::new() };
         let mut sizes: BTreeMap<&String, u64> = saved.nodes.values().map(|node| (&node.name, 0)).collect();
         for part in &summary.parts {

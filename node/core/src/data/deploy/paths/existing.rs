@@ -26,7 +26,6 @@ impl Rules<'_> {
             PathOwner::Unknown => holders.iter().all(|(_, found)| found.kind == Kind::EmptyFolder),
             PathOwner::System | PathOwner::Several => false,
         };
-        // A node of version 0.3.0 does not say whether the path is local.
         let is_local = holders.iter().any(|(_, found)| found.is_on_network.is_some()) && !self.is_on_network(path);
 
         usage.has_single_writer

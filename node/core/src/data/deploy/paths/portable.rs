@@ -47,7 +47,7 @@ impl Rules<'_> {
             return None;
         }
 
-        // A silent node may have its own version, or be too old for shipments.
+        // A silent node may have its own version.
         let have_all_answered = self.survey.len() == self.cluster.nodes.len();
         let is_lacking = have_all_answered && is_missing_somewhere(&VolumeName(path.to_string()), self.survey);
         let holders = self.list_originals(path);

@@ -139,7 +139,7 @@ pub(crate) fn header(n: usize) -> NodeHeader {
         platform: Platform { os: "linux".to_string(), arch: "amd64".to_string() },
         version: "test".to_string(),
         certificate: Default::default(),
-        ..NodeHeader::named(NodeName::new(&format!("n{n}")).expect("a name"))
+        ..NodeHeader::of_agent(NodeName::new(&format!("n{n}")).expect("a name"))
     }
 }
 

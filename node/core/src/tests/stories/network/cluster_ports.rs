@@ -27,14 +27,15 @@ use crate::view::View;
 
 const FLOATING: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 51));
 
-/// Returns hosts in the service network. The first `opening` of them open cluster ports.
+/// Returns hosts with an engine. The first `opening` of them are in the service network, and so open cluster ports.
 fn cluster_opening(nodes: usize, opening: usize) -> Cluster {
     let mut cluster = Cluster::prepared(nodes, |n, host| {
         host.header.drivers.push(DriverKind::Docker);
-        host.header.ingress = (n < opening).then(NodeIngress::default);
-        add_tunnel(host);
+        if n < opening {
+            add_tunnel(host);
+        }
     });
-    cluster.until("all know the pools", 5, |f| f.hosts.iter().all(|host| host.map.is_some()));
+    cluster.until("all know the pools", 5, |f| f.hosts[..opening].iter().all(|host| host.map.is_some()));
     cluster
 }
 
@@ -210,7 +211,7 @@ fn port_becomes_public_only_once_the_earlier_revision_is_gone() {
 }
 
 #[test]
-fn node_without_ingress_binds_the_port_for_one_replica() {
+fn node_outside_the_network_binds_the_port_for_one_replica() {
     let mut cluster = cluster_opening(2, 1);
     deploy_and_wait(&mut cluster, web(4), 4);
     assert_eq!([0, 1].map(|n| cluster.hosts[n].running.len()), [3, 1]);
@@ -379,7 +380,7 @@ fn node_that_leaves_the_network_restarts_one_replica_with_a_binding() {
 fn adopted_container_without_binding_or_mark_restarts_routed() {
     let mut cluster = cluster_opening(1, 0);
     deploy_and_wait(&mut cluster, web(1), 1);
-    cluster.hosts[0].header.ingress = Some(NodeIngress::default());
+    add_tunnel(&mut cluster.hosts[0]);
     restart(&mut cluster, 0);
     cluster.run(TIMEOUT);
     report_no_bindings(&mut cluster);
@@ -395,16 +396,4 @@ fn port_variable_names_the_first_tcp_port_of_a_service_with_cluster_ports() {
         deploy_and_wait(&mut cluster, service, 1);
         assert_eq!(runs(&cluster)[0].environment["PORT"], expected);
     }
-}
-
-#[test]
-fn cluster_socket_needs_no_service_network_but_a_node_of_this_release() {
-    let constraints = [crate::docker::cluster_socket_constraint()];
-    let constraints = dunlin_placement::ConstraintSet::new(&constraints);
-    let fits = |header: &_| constraints.violated(dunlin_gossip::id::NodeId([1; 16]), header).is_none();
-    let mut cluster = cluster_opening(2, 1);
-    assert!(fits(&cluster.hosts[0].header));
-    assert!(!fits(&cluster.hosts[1].header));
-    cluster.hosts[1].header.network = None;
-    assert!(fits(&cluster.hosts[1].header));
 }

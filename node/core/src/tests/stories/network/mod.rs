@@ -33,6 +33,7 @@ fn cidr(text: &str) -> Ipv4Net {
 fn add_tunnel(host: &mut Host) {
     let tunnel = TunnelInfo { public_key: [host.id.0[0]; 32], port: 7401, kind: TunnelKind::Kernel };
     host.header.network = Some(NodeNetwork { tunnel, subnets: Vec::new() });
+    host.header.ingress.get_or_insert_default();
 }
 
 /// Returns hosts that have an engine but no service network.

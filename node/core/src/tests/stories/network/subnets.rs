@@ -248,6 +248,7 @@ fn node_that_turns_the_network_off_gives_up_subnet_and_addresses() {
     cluster.deploy(0, &[("web", containers(2))]);
     cluster.until("both are reachable", 10, |f| is_reachable(f, "web", 2));
     cluster.hosts[1].header.network = None;
+    cluster.hosts[1].header.ingress = None;
     restart(&mut cluster, 1);
     cluster.run(Duration::from_secs(5));
     let report = query::network(cluster.hosts[0].node.as_ref().expect("an agent"));

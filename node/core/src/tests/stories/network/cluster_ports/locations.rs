@@ -26,7 +26,6 @@ fn lan_with(prepare: impl Fn(usize, &mut Host)) -> Cluster {
         host.header.ingress = Some(NodeIngress { addresses: vec![interface], opens_loopback: true, has_vxlan: true });
         host.header.floating.extend((n == 1).then_some((FLOATING, FloatingStatus::Owner)));
         host.header.drivers.push(DriverKind::Docker);
-        host.header.can_forward_ports = true;
         add_tunnel(host);
         prepare(n, host);
     });
@@ -122,14 +121,14 @@ fn newer_service_of_a_port_is_at_its_own_host_and_says_why() {
 #[test]
 fn host_that_hides_client_addresses_is_named() {
     let mut cluster = lan_with(|n, host| {
-        if n == 2 {
-            host.header.ingress = None;
+        if let Some(ingress) = &mut host.header.ingress {
+            ingress.has_vxlan = n != 2;
         }
     });
     deploy_and_wait(&mut cluster, on("n2", web(1)), 1);
     let port = port_of(&cluster, "shop/web");
     assert_eq!(open_nodes(&port), ["n0", "n1", "n2"].into());
-    assert_eq!(port.notes, ["on n2 (older dunlin) it does not see the address of clients that enter at other nodes"]);
+    assert_eq!(port.notes, ["on n2 (no VXLAN) it does not see the address of clients that enter at other nodes"]);
 }
 
 #[test]
@@ -319,13 +318,4 @@ fn newer_forwarded_port_leaves_the_floating_address_to_the_older_service() {
         assert_eq!(port_of(&cluster, "shop/web").floating, ["10.0.0.51:80"]);
         assert_eq!(port_of(&cluster, "blog/web").floating, [""; 0]);
     }
-}
-
-#[test]
-fn whatif_calls_no_forwarded_port_safe_while_a_node_cannot_forward() {
-    let mut cluster = lan_with(|n, host| host.header.can_forward_ports = n != 0);
-    add_floating_address(&mut cluster);
-    deploy_and_wait(&mut cluster, on("n2", forwarded_web()), 1);
-    let lost = suppose(&cluster, ask::Change::Lose("node=n1".to_string()));
-    assert_eq!(lost.applications[0].risks[0].remedy, "dunlin upgrade FILE --all");
 }

@@ -189,8 +189,8 @@ fn uplink_of_a_node_without_a_site_is_refused() {
     assert!(refusal.to_string().contains("n0 is neither a site nor a node with a known site"), "{refusal}");
 }
 
-/// A view of three entries with a public name. Only the first `upgraded` of them know sites.
-fn with_public_name(hook: Option<&str>, upgraded: usize) -> View {
+/// A view of three entries with a public name.
+fn with_public_name(hook: Option<&str>) -> View {
     let mut cluster = cluster_opening(3, 3);
     deploy_and_wait(&mut cluster, pinned(1, site("a.io")), 1);
     let exposure = Exposure { outside: Some(IpAddr::from([198, 51, 100, 1])), is_reached: true, neighbour: None };
@@ -204,7 +204,6 @@ fn with_public_name(hook: Option<&str>, upgraded: usize) -> View {
     for n in 0..3 {
         let mut header = header_of(&view, id(n)).expect("a header").clone();
         header.exposure = Exposure::default();
-        header.knows_sites = n < upgraded;
         view.set_header(id(n), Some(Arc::new(header)));
         relocate(&mut view, n, Rented);
     }
@@ -212,12 +211,21 @@ fn with_public_name(hook: Option<&str>, upgraded: usize) -> View {
 }
 
 #[test]
-fn public_name_does_not_survive_its_last_name_server_or_hook_runner() {
+fn public_name_survives_the_loss_of_one_name_server_or_hook_runner() {
     for hook in [None, Some("/bin/hook")] {
-        let view = with_public_name(hook, 1);
-        let risks = list_risks(&view, "node=n0");
-        assert!(risks[0].why.ends_with("no node that is left can keep the public name alive"), "{risks:?}");
-        assert_eq!(list_risks(&view, "node=n2"), []);
-        assert_eq!(list_risks(&with_public_name(hook, 2), "node=n0"), []);
+        assert_eq!(list_risks(&with_public_name(hook), "node=n0"), []);
     }
+}
+
+#[test]
+fn delegated_name_does_not_survive_the_loss_of_all_its_name_servers() {
+    let mut view = with_public_name(None);
+    for n in 3..9 {
+        view.set_header(id(n), Some(Arc::new(crate::tests::stories::cluster::header(n))));
+        view.set_member(id(n), dunlin_gossip::contract::MemberState::Alive);
+        relocate(&mut view, n, Rented);
+    }
+    let servers: Vec<Change> = (0..8).map(|n| Change::Lose(format!("node=n{n}"))).collect();
+    let lost = ask::suppose(&view, &[0, 1, 2].map(id), &servers).expect("known nodes");
+    assert!(format!("{lost:?}").contains("no node that is left can keep the public name alive"), "{lost:?}");
 }
