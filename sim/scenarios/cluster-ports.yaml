@@ -1,11 +1,10 @@
 name: cluster-ports
-about: services publish ports on two LANs with public and floating addresses, an old agent and a foreign listener, through a deploy and the loss of a host
+about: services publish ports on two LANs with public and floating addresses and a foreign listener, through a deploy and the loss of a host
 hosts: 20
 service-network:
   lans: 2
   public: [0, 1, 2]
   without-vxlan: [3]
-  without-ingress: [4]
   listeners: [5]
   floating: [{lan: 0, not-on: [2]}, {lan: 1, routed: true, not-on: [1]}]
 services:

@@ -1,5 +1,5 @@
 name: failover-upgrade
-about: hosts with the formats of version 0.3.0 are upgraded one by one, and a home is lost half-way
+about: the agents of hosts with armed data restart one by one as in an upgrade, and a home is lost half-way
 hosts: 3
 start: running
 services:
@@ -11,14 +11,13 @@ services:
     on: [0]
     spec: {"constraints": [{"attribute": "volume._files", "op": "Equal", "value": "here"}]}
 timeline:
-  - {at: 1s, use-old-formats: [0, 1, 2]}
   - {at: 5s, fail-over: [0]}
   - {at: 6s, name-standby: [2]}
   - {at: 25s, name-standby: [1]}
-  - {at: 60s, use-new-formats: [0]}
+  - {at: 60s, restart-cleanly: [0]}
   - {at: 110s, pull-plug: [0]}
   - {at: 165s, restart: kept-disk}
-  - {at: 200s, use-new-formats: [2]}
-  - {at: 220s, use-new-formats: [1]}
+  - {at: 200s, restart-cleanly: [2]}
+  - {at: 220s, restart-cleanly: [1]}
 settle: 100s
 end: 325s

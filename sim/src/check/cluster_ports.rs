@@ -56,7 +56,7 @@ fn published(world: &World) -> Vec<Published> {
 }
 
 fn interfaces(host: &Host) -> &[InterfaceAddress] {
-    host.network.ingress.as_ref().map_or(&[], |ingress| &ingress.addresses)
+    &host.network.ingress.addresses
 }
 
 /// The container at which a client arrives that a host has sent to `target`. Cuts are ignored.
@@ -134,7 +134,7 @@ pub(super) fn check_settled(world: &World) -> Result<(), Broken> {
     all.sort_by_cached_key(|it| (it.port, rank(it), it.service.clone()));
     let hosts = || world.checked_hosts().filter(|host| host.is_up() && host.network.report.is_some());
     for rivals in all.chunk_by(|a, b| a.port == b.port) {
-        for host in hosts().filter(|host| host.network.ingress.is_some()) {
+        for host in hosts() {
             if let Some(detail) = gap(world, host, rivals) {
                 return Err(Broken { invariant: INVARIANT, about: Subjects::of_hosts([host.no]), detail });
             }

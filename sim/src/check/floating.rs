@@ -22,7 +22,7 @@ const INVARIANT: &str = "floating-addresses";
 
 /// Why a host may not own an address, if it may not.
 fn obstacle(network: &ServiceNetwork, line: &FloatingLine, host: &Host) -> Option<&'static str> {
-    if host.network.report.is_none() || host.network.ingress.is_none() {
+    if host.network.report.is_none() {
         Some("it opens no cluster ports")
     } else if !line.is_routed && network.lan_of(host.no) != line.lan {
         Some("it is in another LAN")
@@ -102,7 +102,7 @@ mod tests {
 name: x
 about: y
 hosts: 7
-service-network: {lans: 2, without-ingress: [6], floating: [{lan: 0, not-on: [4]}]}
+service-network: {hosts: 6, lans: 2, floating: [{lan: 0, not-on: [4]}]}
 timeline: []
 settle: 20s
 end: 60s
@@ -115,7 +115,7 @@ end: 60s
         assert_eq!(world.checks.violations, []);
         let ids: Vec<NodeId> = world.hosts.iter().map(|host| host.id).collect();
         for host in &mut world.hosts {
-            let mut map = host.node.get().and_then(|node| node.network_map()).expect("a map");
+            let Some(mut map) = host.node.get().and_then(|node| node.network_map()) else { continue };
             falsify(host.no, &ids, &mut map);
             host.network.impose(&map, host.id, false);
         }

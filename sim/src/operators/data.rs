@@ -82,14 +82,6 @@ impl World {
                 self.data.hastened_at.get_or_insert(self.now);
                 return self.faults.count_effect(word);
             }
-            DataOrder::UseOldFormats => {
-                self.data.old_formats.insert(no);
-                return self.faults.count_effect(word);
-            }
-            DataOrder::UseNewFormats => {
-                self.data.old_formats.remove(&no);
-                return self.begin_departure(word, no, false);
-            }
             DataOrder::AddBucket => vec![add_bucket(self.hosts[at as usize].clock.wall(self.now))],
             DataOrder::ShareBucket => {
                 self.data.bucket.is_shared = true;

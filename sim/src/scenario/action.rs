@@ -204,10 +204,6 @@ pub enum DataOrder {
     CalmCopies,
     /// Makes all histories age by an hour each second.
     HastenHistory,
-    /// Makes the host keep its data as version 0.3.0 does.
-    UseOldFormats,
-    /// Ends [`Self::UseOldFormats`], and restarts the agent.
-    UseNewFormats,
     /// Backs the cluster up to a bucket each minute.
     AddBucket,
     /// Lets another cluster back up to that bucket.

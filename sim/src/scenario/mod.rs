@@ -401,13 +401,6 @@ impl Scenario {
         })
     }
 
-    /// True if the cluster gets a target for backups.
-    pub(crate) fn has_bucket(&self) -> bool {
-        self.timeline
-            .iter()
-            .any(|step| matches!(step.action, Action::Order { how: Order::Data(DataOrder::AddBucket), .. }))
-    }
-
     /// True if an operator rolls the stack back with its data.
     pub(crate) fn has_rollback(&self) -> bool {
         self.timeline

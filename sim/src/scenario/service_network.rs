@@ -39,8 +39,6 @@ pub struct ServiceNetwork {
     pub public: Vec<HostNo>,
     /// The hosts whose kernel lacks VXLAN.
     pub without_vxlan: Vec<HostNo>,
-    /// The hosts whose agent is of a release without cluster ports.
-    pub without_ingress: Vec<HostNo>,
     /// The hosts on which another program listens on every cluster port.
     pub listeners: Vec<HostNo>,
     /// The floating addresses that the cluster has from the start.
@@ -68,7 +66,6 @@ impl Default for ServiceNetwork {
             lans: 1,
             public: Vec::new(),
             without_vxlan: Vec::new(),
-            without_ingress: Vec::new(),
             listeners: Vec::new(),
             floating: Vec::new(),
         }
@@ -87,7 +84,6 @@ pub(super) fn syntax() -> Mapping<ServiceNetwork> {
             keys.optional("lans", &mut network.lans, &defaults.lans, &lans);
             keys.optional("public", &mut network.public, &defaults.public, &List(&U32));
             keys.optional("without-vxlan", &mut network.without_vxlan, &defaults.without_vxlan, &List(&U32));
-            keys.optional("without-ingress", &mut network.without_ingress, &defaults.without_ingress, &List(&U32));
             keys.optional("listeners", &mut network.listeners, &defaults.listeners, &List(&U32));
             keys.optional("floating", &mut network.floating, &defaults.floating, &List(&floating_syntax()));
             keys.check("floating", network.floating.len() <= MAX_ADDRESSES, "must have at most 16 addresses");
@@ -158,7 +154,7 @@ impl ServiceNetwork {
 
     /// What a host's agent reports about its interfaces. The public addresses share a subnet, as at one provider.
     /// `--publish-on` allows those of the hosts with odd numbers.
-    pub(crate) fn ingress_of(&self, no: HostNo) -> Option<NodeIngress> {
+    pub(crate) fn ingress_of(&self, no: HostNo) -> NodeIngress {
         let [a, b, c, d] = no.to_be_bytes();
         let interface = |address: Ipv4Addr, card: u8, is_published: bool| InterfaceAddress {
             address: address.into(),
@@ -171,8 +167,7 @@ impl ServiceNetwork {
         if self.public.contains(&no) {
             addresses.push(interface(Ipv4Addr::from_bits(203 << 24 | (no + 1)), 1, no % 2 == 1));
         }
-        let ingress = NodeIngress { addresses, opens_loopback: true, has_vxlan: !self.without_vxlan.contains(&no) };
-        (!self.without_ingress.contains(&no)).then_some(ingress)
+        NodeIngress { addresses, opens_loopback: true, has_vxlan: !self.without_vxlan.contains(&no) }
     }
 
     /// True if an agent that starts on this host at this time takes part.

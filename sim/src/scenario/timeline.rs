@@ -101,8 +101,6 @@ actions! { |network|
     "shake-copies": Order { how: Order::Data(DataOrder::ShakeCopies), hosts } => (hosts: TARGET);
     "calm-copies": Order { how: Order::Data(DataOrder::CalmCopies), hosts } => (hosts: TARGET);
     "hasten-history": Order { how: Order::Data(DataOrder::HastenHistory), hosts } => (hosts: TARGET);
-    "use-old-formats": Order { how: Order::Data(DataOrder::UseOldFormats), hosts } => (hosts: TARGET);
-    "use-new-formats": Order { how: Order::Data(DataOrder::UseNewFormats), hosts } => (hosts: TARGET);
     "add-bucket": Order { how: Order::Data(DataOrder::AddBucket), hosts } => (hosts: TARGET);
     "share-bucket": Order { how: Order::Data(DataOrder::ShareBucket), hosts } => (hosts: TARGET);
     "stall-restores": Order { how: Order::Data(DataOrder::StallRestores), hosts } => (hosts: TARGET);

@@ -13,9 +13,7 @@ use dunlin_core::data::copies::verdict::{OfferedData, Verdict, judge_offer, list
 use dunlin_core::data::copies::{Goal, InTheWay, Operation, Seal};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    BranchId, GroupId, Lineage, Lineages, MoveId, MovedData, PointKind, ServiceKey, VolumeName,
-};
+use dunlin_gossip::model::{BranchId, GroupId, Lineages, MoveId, MovedData, PointKind, ServiceKey, VolumeName};
 use dunlin_gossip::time::Duration;
 
 use crate::check::{p12_data, p13_failover, p15_rollback};
@@ -156,9 +154,7 @@ impl World {
                 task.reported = None;
             }
         }
-        if let CopyCommand::SaveHorizon(horizon) = command
-            && !self.data.old_formats.contains(&no)
-        {
+        if let CopyCommand::SaveHorizon(horizon) = command {
             self.hosts[no as usize].disk.data.horizon = Some(horizon);
         }
         if let CopyCommand::SaveAges(groups) = &command {
@@ -344,9 +340,6 @@ impl World {
             if transfer.protected.contains_key(&name) || task.lineages.contains_key(&name) {
                 files.mark = Some(task.lineages.get(&name).cloned().unwrap_or_default().mark_at(number));
                 self.hosts[task.host as usize].disk.data.places.insert(name.clone(), files.clone());
-                if self.data.old_formats.contains(&to) {
-                    files.mark = Some(Lineage::default().mark_at(number));
-                }
             }
             cut.members.insert(name.clone(), (transfer.roots[&name], files));
         }
@@ -357,7 +350,7 @@ impl World {
 
         self.data.copied.extend(cut.members.keys().map(|name| (group, node, name.clone())));
         let disk = &mut self.hosts[task.host as usize].disk;
-        if !disk.full && !self.data.old_formats.contains(&task.host) {
+        if !disk.full {
             disk.data.manifests.insert(group, (node, cut.clone()));
         }
         self.change_store(to, |store| store.copies.insert(group, cut));
@@ -386,9 +379,6 @@ impl World {
             {
                 let run = mix(task.host.into(), task.boot.into());
                 root.set_mark(files.mark.clone(), false, BranchId::new(run, self.hosts[to as usize].id, *since));
-            }
-            if self.data.old_formats.contains(&task.host) {
-                root.lineage = Lineage::default();
             }
             root
         });

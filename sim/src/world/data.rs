@@ -101,8 +101,6 @@ pub(crate) struct DataWorld {
     pub(crate) shaky: BTreeSet<HostNo>,
     /// The hosts whose restores make no progress.
     pub(crate) stalled_restores: BTreeSet<HostNo>,
-    /// The hosts that keep no lineage, manifest or horizon, as under version 0.3.0.
-    pub(crate) old_formats: BTreeSet<HostNo>,
     /// Since when histories age fast.
     pub(crate) hastened_at: Option<Nanos>,
     pub(crate) bucket: Bucket,
@@ -149,7 +147,6 @@ impl DataWorld {
             idle: BTreeSet::new(),
             shaky: BTreeSet::new(),
             stalled_restores: BTreeSet::new(),
-            old_formats: BTreeSet::new(),
             hastened_at: None,
             bucket: Bucket::default(),
             tasks: BTreeMap::new(),

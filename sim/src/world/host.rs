@@ -121,12 +121,6 @@ pub(crate) struct Host {
     paused_from: Nanos,
     /// The host's container engine is stopped. Its containers keep running.
     pub(crate) is_engine_stopped: bool,
-    /// True if the agent's header shows a release that autoscales and backs up. Few scenarios need that.
-    can_notify: bool,
-    /// True if its header says that it records updates, as after version 0.3.0.
-    knows_updates: bool,
-    /// True in a scenario with sites. The headers of other scenarios keep their size.
-    knows_sites: bool,
     /// The host's drivers hang until this time.
     pub(crate) hung_until: Nanos,
     /// The host's drivers drop commands until this time.
@@ -180,9 +174,6 @@ impl Host {
             has_old_release: false,
             disk: Disk::default(),
             is_engine_stopped: false,
-            can_notify: !scenario.load.is_empty() || scenario.has_bucket(),
-            knows_updates: scenario.has_rollback(),
-            knows_sites: scenario.sites.is_some(),
             processes: Processes::default(),
             network: HostNetwork::new(scenario, no),
             rng: own.split("chance").rng(),
@@ -369,11 +360,8 @@ impl Host {
                 version: if self.has_old_release { "0.4.0".to_owned() } else { format!("{}.0.0", self.wire.0) },
                 certificate: Default::default(),
                 supply: self.supply.clone(),
-                can_notify: self.can_notify,
-                can_forward_ports: self.knows_updates,
                 exposure: self.exposure,
-                knows_sites: self.knows_sites,
-                ..NodeHeader::named(self.name.clone())
+                ..NodeHeader::of_agent(self.name.clone())
             }),
             wire: self.wire,
             timing: self.timing,

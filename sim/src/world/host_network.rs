@@ -54,8 +54,8 @@ pub(crate) struct HostNetwork {
     pub(crate) has_engine: bool,
     /// The agent's route report. `None` if the agent takes no part in the service network.
     pub(crate) report: Option<RouteReport>,
-    /// The interfaces that an agent reports if it takes part. `None` if its release has no cluster ports.
-    pub(crate) ingress: Option<NodeIngress>,
+    /// The interfaces that an agent reports if it takes part.
+    pub(crate) ingress: NodeIngress,
     /// True if another program listens on every cluster port, at all IPv4 addresses.
     pub(crate) has_listener: bool,
     /// The rules of the last announced map.
@@ -74,7 +74,7 @@ impl HostNetwork {
         let has_listener = network.listeners.contains(&no);
         let mut ingress = network.ingress_of(no);
         if let Some(location) = scenario.sites.as_ref().map(|sites| sites.locate(no))
-            && let Some(interface) = ingress.as_mut().and_then(|ingress| ingress.addresses.first_mut())
+            && let Some(interface) = ingress.addresses.first_mut()
         {
             interface.address = location.address.into();
             // A rented server shares its subnet with no other host.
@@ -97,7 +97,7 @@ impl HostNetwork {
     pub(crate) fn complete(&self, mut header: NodeHeader) -> NodeHeader {
         let tunnel = TunnelInfo { public_key: [0; 32], port: 7401, kind: TunnelKind::Kernel };
         header.network = self.report.as_ref().map(|_| NodeNetwork { tunnel, subnets: Vec::new() });
-        header.ingress = self.report.as_ref().and(self.ingress.as_ref()).cloned();
+        header.ingress = self.report.as_ref().map(|_| self.ingress.clone());
         header
     }
 

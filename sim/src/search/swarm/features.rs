@@ -275,7 +275,6 @@ pub(super) fn add_cluster_ports(scenario: &mut Scenario, mut rng: Rng) {
         lans,
         public: one_in(3),
         without_vxlan: one_in(4),
-        without_ingress: one_in(8),
         listeners: one_in(8),
         ..ServiceNetwork::default()
     });

@@ -203,22 +203,6 @@ stories! {
             .settle("150s", [])
     }
 
-    /// The standby's cut has no lineage, and the home's later cuts have higher numbers.
-    standby_of_version_0_3_sets_aside_the_writes_that_its_home_has_lost {
-        Story::cluster(5)
-            .start(Start::Running)
-            .service(DB)
-            .at("1s").order(Order::Data(DataOrder::UseOldFormats), [1])
-            .at("5s").order(Order::Data(DataOrder::NameStandby), [1])
-            .at("15s").inject(HostFault::SaveDisk, [0])
-            .at("20s").order(Order::Data(DataOrder::Protect), [0])
-            .at("40s").crash(Crash::Hosts, [0, 1])
-            .at("42s").restart(DiskState::Old, [0])
-            .at("70s").order(Order::Data(DataOrder::NameStandby), [2])
-            .at("150s").restart(DiskState::Kept, [1])
-            .settle("80s", [])
-    }
-
     /// Each `volume home` rewrites the record of the move's old data, and the second undoes the first.
     data_that_an_operator_has_returned_to_is_no_ancestor_of_its_next_home {
         Story::cluster(4)
