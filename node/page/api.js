@@ -83,11 +83,8 @@ export function refreshPolls() {
   for (const entry of polled.values()) entry.dueAt = 0;
 }
 
-/** The user, once the agent has answered. Behind `dunlin ui`, an agent of 0.2.0 never does, and has only admins. */
-export function currentUser() {
-  const { value, error } = poll('/v1/me', 15_000);
-  return value ?? (error && !isDirect ? { role: 'admin', stacks: [] } : null);
-}
+/** The user, once the agent has answered. */
+export const currentUser = () => poll('/v1/me', 15_000).value ?? null;
 
 const ROLES = ['read', 'deploy', 'admin'];
 

@@ -72,9 +72,6 @@ export function countSteady({ service, stack, ready }) {
   return Math.max(0, ready - [...looping].filter((row) => row.ready && isOwn(row)).length);
 }
 
-/** The number of a node's replicas. An agent of 0.2.0 counts only allocations, which include ended ones. */
-export const countReplicas = (node) => node.replicas ?? node.allocations;
-
 function applyRows({ topic, put, delete: deleted }) {
   if (!tables.has(topic)) tables.set(topic, new Map());
   const table = tables.get(topic);

@@ -175,14 +175,12 @@ fn each_obstacle_on_the_host_has_its_own_message() {
     let cluster = Cluster::start(1);
     let run = |code, host: &str| expect_exit(code, &mut laptop(&sshd, &["-H", host, "nodes"]));
     let host = address("oslo", &cluster.nodes[0].dir);
-    sshd.write_script("server/old", "echo \"error: unrecognized subcommand '$1'\" >&2; exit 2");
 
     let denied = run(1, &address("ann@oslo", &cluster.nodes[0].dir));
     assert_contains(&denied, "the user ann may not open");
     assert_contains(&denied, "?sudo");
     assert_contains(&run(1, &address("oslo", &sshd.path("empty"))), "no agent answers at");
     assert_contains(&run(1, &format!("{host}?program=absent")), "dunlin is not installed there");
-    assert_contains(&run(1, &format!("{host}?program=old")), "too old");
     assert_contains(&run(1, &format!("{host}?sudo")), "sudo is not installed");
 
     sshd.write_script("server/sudo", "printf 'a lecture'; test \"$1\" = -n && shift && exec \"$@\"");

@@ -27,8 +27,6 @@ pub(crate) enum Message {
     Synced { now_ms: u64, node: String },
     /// The connection is lost, or could not be made. The next call tries again.
     Lost(Failure),
-    /// The agent is too old to have the stream. The next call tries again.
-    Unsupported(Failure),
 }
 
 /// The data of any event.
@@ -64,11 +62,6 @@ impl Changes {
     pub(crate) fn next_message(&mut self) -> Message {
         let mut stream = match self.stream.take().map_or_else(|| self.connect(), Ok) {
             Ok(stream) => stream,
-            // The topics are valid, so the agent can only have refused the route.
-            Err(failure) if failure.kind == Kind::Usage => {
-                let what = "this agent is too old to send a stream of changes";
-                return Message::Unsupported(Failure::new(Kind::Failed, what, "upgrade it, or ask another node"));
-            }
             Err(failure) => return Message::Lost(failure),
         };
         match read_message(&mut stream) {

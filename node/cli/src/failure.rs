@@ -24,8 +24,6 @@ pub(crate) enum Kind {
 pub(crate) enum Cause {
     /// No agent listens on this machine's socket.
     NoAgent,
-    /// The agent is too old for the request.
-    NoRoute,
     /// The cluster has another value under the name of a secret.
     SecretExists,
     /// The token is not valid.
@@ -74,8 +72,6 @@ impl Failure {
         };
         let is_at_stream_limit = body.reason.as_deref() == Some("too-many-streams");
         let cause = match body.reason.as_deref() {
-            // Older agents send no reason.
-            Some("no-such-route") | None if body.kind() == Some(RejectionKind::NotFound) => Cause::NoRoute,
             Some("secret-exists") => Cause::SecretExists,
             Some("not-logged-in") => Cause::NotLoggedIn,
             _ if body.kind() == Some(RejectionKind::Denied) => Cause::Denied,

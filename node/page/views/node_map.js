@@ -1,7 +1,6 @@
 // A picture of the nodes by zone: a tile shows what its host uses. A what-if and a large cluster show reservations.
 
 import { seesAllStacks } from '../api.js';
-import { countReplicas } from '../cluster.js';
 import { h } from '../dom.js';
 import { count, number } from '../format.js';
 import { href } from '../route.js';
@@ -30,7 +29,7 @@ const meter = (title, fraction) =>
 function tile(node, isLabelled, usage) {
   const { name, state, gained } = node;
   const full = isGone(node) ? 0 : fullness(node);
-  const load = state === 'alive' ? count(countReplicas(node), 'replica') : (state ?? 'unknown');
+  const load = state === 'alive' ? count(node.replicas, 'replica') : (state ?? 'unknown');
   const attributes = {
     key: node.id,
     href: href('node', { name: name || node.id }),

@@ -2,7 +2,7 @@
 
 import { keysOf, nodeActions } from '../actions.js';
 import { poll, seesAllStacks } from '../api.js';
-import { countReplicas, replicas, rows } from '../cluster.js';
+import { replicas, rows } from '../cluster.js';
 import { h } from '../dom.js';
 import { bytes, cpus, duration, number } from '../format.js';
 import { href } from '../route.js';
@@ -53,7 +53,7 @@ export function nodesView() {
   const columns = [
     ['Node', ({ name, id }) => rowLink('node', { name: name || id }, name || id), 'name'],
     ['State', (node) => [badge(...stateOf(node)), !isGone(node) && keysOf(nodeActions(node))]],
-    ['Replicas', (node) => number(countReplicas(node)), 'number wide'],
+    ['Replicas', (node) => number(node.replicas), 'number wide'],
     ...RESOURCES.map(([title, field, format]) => [title, used(field, format), 'wide']),
     ['Load', (node) => loadAverage(usageOf(node)), 'number wide'],
     ['Reserved', (node) => percent(fullness(node)), 'number wide'],
@@ -78,7 +78,7 @@ export function nodeView({ name }) {
   return [
     heading(name, badge(...stateOf(node)), h('div.actions', !isGone(node) && [nodeActions(node), whatIf])),
     facts([
-      ['Replicas', number(countReplicas(node)) + (seesAllStacks() ? '' : ' in all stacks')],
+      ['Replicas', number(node.replicas) + (seesAllStacks() ? '' : ' in all stacks')],
       ['Zone', node.zone],
       ['Address', node.address],
       ['Last heard', pollLastHeard()(node)],

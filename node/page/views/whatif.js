@@ -1,7 +1,7 @@
 // The loss of a node, zone or uplink as a picture of before and after. The agent predicts it, as for `dunlin whatif`.
 
 import { poll } from '../api.js';
-import { countReplicas, findRow, rows } from '../cluster.js';
+import { findRow, rows } from '../cluster.js';
 import { h } from '../dom.js';
 import { bytes, capitalize, count, cpus } from '../format.js';
 import { badge, facts, heading, joined, link, nodeLink, note, paginate, rowLink, section, table } from '../widgets.js';
@@ -26,7 +26,7 @@ function applyMoves({ gone, changes }) {
   const replicas = new Map(rows('allocations').map((row) => [row.replica, row]));
   const reserve = (node, replica, sign) => {
     if (!node || !replica) return;
-    node.replicas = countReplicas(node) + sign;
+    node.replicas = node.replicas + sign;
     node.cpu_reserved_milli += sign * replica.cpu_reserved_milli;
     node.memory_reserved_bytes += sign * replica.memory_reserved_bytes;
     if (sign > 0) node.gained = (node.gained ?? 0) + 1;

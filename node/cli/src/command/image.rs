@@ -205,21 +205,20 @@ pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Resul
     Ok(())
 }
 
-/// True if the image was built locally and the cluster needs it. False without a local engine or an image store.
+/// True if the image was built locally and the cluster needs it. False without a local engine.
 fn is_push_needed(client: &Client, name: &str) -> bool {
     let Ok(image) = engine::inspect(name) else { return false };
     match image.origin {
         Origin::Pulled(_) => false,
-        Origin::Built => check(client, &image.body).is_some_and(|advice| advice.push),
-        // An agent of version 0.2.0 does not ask the registry, and would have a pulled image pushed.
-        Origin::Unknown(_) => {
-            check(client, &image.body).is_some_and(|advice| advice.push && advice.built == Some(true))
-        }
+        Origin::Built | Origin::Unknown(_) => check(client, &image.body).is_some_and(|advice| advice.push),
     }
 }
 
 fn check(client: &Client, image: &LocalImageBody) -> Option<PushAdvice> {
-    client.send(CheckImage, image, QUERY_TIMEOUT).ok()
+    let warn = |failure: &Failure| {
+        eprintln!("warning: cannot tell whether the nodes need {}: {}", image.name, failure.message())
+    };
+    client.send(CheckImage, image, QUERY_TIMEOUT).inspect_err(warn).ok()
 }
 
 /// How an image came to the local engine.

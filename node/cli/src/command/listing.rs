@@ -51,13 +51,7 @@ pub(super) fn retain_rows<T: DeserializeOwned + Default>(list: &mut Value, mut k
 
 pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
     let document = fetch(client, ListNodes, args)?;
-    show(&document, args, |rows: Vec<Value>| print_nodes(rows.iter().map(read_node).collect()))
-}
-
-/// Reads a node's row. An agent of 0.2.0 counts only allocations, which include ended ones.
-pub(super) fn read_node(row: &Value) -> NodeRow {
-    let node: NodeRow = read_lenient(row);
-    if row["replicas"].is_null() { NodeRow { replicas: node.allocations, ..node } } else { node }
+    show(&document, args, print_nodes)
 }
 
 fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {

@@ -17,17 +17,24 @@ const PLACING_INTERVAL: Duration = Duration::from_millis(40);
 const MAX_NAMED: usize = 4;
 
 /// Fetches where the services of a stack are after the write `hlc`, once the nodes have taken the replicas that can
-/// start. Returns nothing if the agent does not answer or is too old, because the deploy has succeeded anyway.
+/// start. A failure is only a warning, because the deploy has succeeded anyway.
 pub(super) fn fetch_placed(client: &Client, stack: &str, hlc: u64) -> Vec<LocationRow> {
     let client = client.at_least(Some(hlc));
     let started = Instant::now();
     loop {
-        let rows = client.get(ListLocations { stack: Some(stack.to_owned()) }).unwrap_or_default();
+        let rows = fetch_or_warn(&client, Some(stack.to_owned()));
         if !rows.iter().any(|row| row.placing) || started.elapsed() >= PLACING_TIMEOUT {
             return rows;
         }
         sleep(PLACING_INTERVAL);
     }
+}
+
+fn fetch_or_warn(client: &Client, stack: Option<String>) -> Vec<LocationRow> {
+    client.get(ListLocations { stack }).unwrap_or_else(|failure| {
+        eprintln!("warning: cannot show where the services are: {}", failure.message());
+        Vec::new()
+    })
 }
 
 /// Prints one line for each service of a stack, and then what limits its ports.
@@ -93,7 +100,7 @@ fn print_notes(row: &LocationRow) {
 pub(super) fn print_urls(client: &Client, services: &BTreeSet<&str>) {
     let stacks: BTreeSet<&str> = services.iter().filter_map(|service| Some(service.split_once('/')?.0)).collect();
     let stack = stacks.first().filter(|_| stacks.len() == 1).map(|stack| (*stack).to_owned());
-    let mut rows = client.get(ListLocations { stack }).unwrap_or_default();
+    let mut rows = fetch_or_warn(client, stack);
     rows.retain(|row| services.contains(row.service.as_str()));
     rows.retain(|row| !row.routes.is_empty() || row.ports.iter().any(|port| port.cluster_port));
     let width = rows.iter().map(|row| row.service.len()).max().unwrap_or(0);

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     /// Starts a mock agent. `answer` maps a request line to a response body, or to `None` to close the connection. The
-    /// returned channel receives every request line. The agent is too old to have the stream of changes.
+    /// returned channel receives every request line. The agent has no room for a stream of changes.
     pub(super) fn agent(
         dir: &Path,
         mut answer: impl FnMut(&str) -> Option<String> + Send + 'static,
@@ -219,8 +219,8 @@ mod tests {
                 let _body = request.take(length.unwrap_or(0)).read_to_end(&mut Vec::new());
                 let first = head.into_iter().next().unwrap_or_default();
                 if first.starts_with("GET /v1/changes") {
-                    let error = r#"{"error": "no such route", "kind": "not-found", "remedy": ""}"#;
-                    let _ignored = write!(&stream, "HTTP/1.1 404 Not Found\r\n\r\n{error}");
+                    let error = r#"{"error": "too many streams", "kind": "too-many", "reason": "too-many-streams"}"#;
+                    let _ignored = write!(&stream, "HTTP/1.1 429 Too Many Requests\r\n\r\n{error}");
                     continue;
                 }
                 let document = answer(&first);

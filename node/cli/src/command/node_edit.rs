@@ -55,7 +55,7 @@ pub(super) fn drain(client: &Client, args: &NodeDrain) -> CommandResult {
     let ordered = send(client, body, options)?;
     let code = report(&ordered, "is draining: its replicas move to other nodes", options.json)?;
 
-    // The drain has ordered the moves of data with a standby, unless the agent has version 0.3.0.
+    // The drain has ordered the moves of data with a standby.
     let client = &client.at_least(Some(ordered.written.hlc));
     let should_move = |row: &VolumeRow| {
         row.node_id == ordered.id && !row.mounted_by.is_empty() && (*move_data || volume_move::has_standby(row))
@@ -250,11 +250,13 @@ fn check_deadline(deadline: Duration) -> Result<Duration, Failure> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use clap::Parser as _;
     use dunlin_api::WrittenBody;
     use dunlin_api::read_lenient;
     use serde_json::json;
 
     use super::*;
+    use crate::args::{Cli, Command, Node};
     use crate::command::tests::agent;
 
     #[test]
@@ -300,6 +302,25 @@ mod tests {
             wait_until_empty(&crate::client::local(&dir), &node, Instant::now(), Duration::from_secs(60), false);
         assert!(waited.is_ok(), "{waited:?}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
+    }
+
+    #[test]
+    fn drain_wait_fails_if_the_moves_cannot_be_listed() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let ordered = OrderedNode { id: "1".to_owned(), name: "oslo".to_owned(), written: WrittenBody::default() };
+        let mut has_listed_moves = false;
+        let _requests = agent(dir.path(), move |request| {
+            if request.starts_with("POST") {
+                return serde_json::to_string(&ordered).ok();
+            }
+            // The first listing of moves starts them, and the second is that of the wait.
+            let is_wait = request.contains("/v1/moves") && std::mem::replace(&mut has_listed_moves, true);
+            (!is_wait).then(|| "[]".to_owned())
+        });
+
+        let words = ["dunlin", "node", "drain", "oslo", "--wait"];
+        let Command::Node(Node::Drain(args)) = Cli::parse_from(words).command else { panic!("a drain") };
+        assert!(drain(&crate::client::local(dir.path()), &args).is_err());
     }
 
     #[test]

@@ -64,11 +64,11 @@ pub(super) fn remove(client: &Client, name: &str, json: bool) -> CommandResult {
     write::report(&written, &format!("{name} removed"), json)
 }
 
-/// The rows of the public names. An agent of 0.4.0 has none, and a user who is limited to some stacks sees none.
+/// The rows of the public names. A user who is limited to some stacks sees none.
 pub(super) fn fetch_rows(client: &Client, listing: &Listing) -> Result<Vec<Value>, Failure> {
     match fetch(client, ListPublicZones, listing) {
         Ok(document) => Ok(document.as_array().cloned().unwrap_or_default()),
-        Err(failure) if matches!(failure.cause, Cause::NoRoute | Cause::Denied) => Ok(Vec::new()),
+        Err(failure) if failure.cause == Cause::Denied => Ok(Vec::new()),
         Err(failure) => Err(failure),
     }
 }

@@ -193,8 +193,12 @@ fn print_updates(updates: &[UpdateRow]) -> Result<(), Failure> {
 
 /// Says after the wait for a deploy whether its update lacks a point, and how to undo one that has failed.
 pub(super) fn print_advice(client: &Client, stack: &str, written: &WrittenBody, has_failed: bool) {
-    // An older agent has no such route.
-    let mut updates = client.get(ListUpdates { stack: stack.to_owned() }).unwrap_or_default();
+    let mut updates = match client.get(ListUpdates { stack: stack.to_owned() }) {
+        Ok(updates) => updates,
+        Err(failure) => {
+            return eprintln!("warning: cannot tell whether this update has a point: {}", failure.message());
+        }
+    };
     let Some(last) = updates.pop() else { return };
     let is_of_write = !written.changed.is_empty() || last.at_ms >= Hlc(written.hlc).wall().0;
     if last.rollback.is_some() || !is_of_write {

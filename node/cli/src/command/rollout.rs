@@ -107,8 +107,7 @@ fn is_over(row: &RolloutRow) -> bool {
     )
 }
 
-/// The longest `monitor` period of the finished rollouts that can still fail. Older agents omit the period, or the time
-/// since which a rollout is ready.
+/// The longest `monitor` period of the finished rollouts that can still fail.
 fn longest_monitor(rows: &[RolloutRow]) -> Duration {
     let can_fail = |row: &&RolloutRow| {
         let since = row.ready_since_ms.unwrap_or(u64::MAX);
@@ -161,8 +160,7 @@ fn history(client: &Client, args: &History) -> CommandResult {
     match names.as_slice() {
         [] => Err(Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them")),
         [service] => {
-            // An older agent has no such route.
-            let history = client.get(ListRevisionHistory { service: Some(service.clone()) }).unwrap_or_default();
+            let history = client.get(ListRevisionHistory { service: Some(service.clone()) })?;
             let mut revisions = document[0]["revisions"].take();
             for row in revisions.as_array_mut().into_iter().flatten() {
                 let Some(known) = history.iter().find(|known| row["revision"] == known.revision) else { continue };

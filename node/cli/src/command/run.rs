@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::render;
 use crate::render::table::cell;
 
-/// How often the job's row is checked. If that takes a request to an older agent, the interval doubles up to the
+/// How often the job's row is checked. If that takes a request, the interval doubles up to the
 /// maximum while nothing changes. The end of the output cuts it short.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -316,8 +316,7 @@ impl<'a> JobFollower<'a> {
             eprintln!("warning: {warning}");
         }
         let code = row.exit_code.and_then(|code| u8::try_from(code & 0xff).ok());
-        // An older agent may list the end with the phase that the allocation had before.
-        if row.phase() == Some(Phase::Exited) || row.exit_code == Some(0) {
+        if row.phase() == Some(Phase::Exited) {
             return Ok(ExitCode::SUCCESS);
         }
         match code {
@@ -345,7 +344,7 @@ impl<'a> JobFollower<'a> {
     }
 }
 
-/// True if the agent reports that no node takes the replica. An older agent sends no code, and then the job stays.
+/// True if the agent reports that no node takes the replica.
 fn is_refused(row: &AllocationRow) -> bool {
     row.reason.as_deref().is_some_and(WaitReason::is_blocking)
 }
@@ -447,20 +446,6 @@ mod tests {
             let (found, trouble) = follower.rest("1");
             assert_eq!((found.as_slice(), trouble.is_some()), (rest.as_bytes(), is_cut), "{trouble:?}");
         }
-        std::fs::remove_dir_all(&dir).expect("cleanup");
-    }
-
-    #[test]
-    fn exit_code_zero_is_success_while_the_phase_lags_behind() {
-        const ENDED: &str =
-            r#"[{"id": "1", "replica": "shop/x.1", "phase": "running", "ended_ms": 5, "exit_code": 0, "epoch": 1}]"#;
-        let dir = std::env::temp_dir().join(format!("dunlin-lags-{}", std::process::id()));
-        let requests = agent(&dir, |request| Some(if request.contains("allocations") { ENDED } else { "" }.to_owned()));
-        let code =
-            JobFollower::new(&crate::client::local(&dir), "shop/x").follow_to_exit(7, None).expect("it ended well");
-        assert_eq!(code.and_then(Result::ok), Some(ExitCode::SUCCESS));
-        let first = requests.recv().expect("a request");
-        assert!(first.contains("allocations?service=shop/x&"), "only its own rows are read: {first}");
         std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 

@@ -10,8 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_api::{
-    BinarySecretBody, ExternalKind, FileBytes, ListSecrets, Password, RemoveSecret, SecretBody, SecretKey,
-    StoreBinarySecret, StoreSecret, WrittenBody,
+    BinarySecretBody, ExternalKind, FileBytes, ListSecrets, RemoveSecret, SecretKey, StoreBinarySecret, WrittenBody,
 };
 use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_compose::{Project, external_folder, is_utf16};
@@ -54,14 +53,14 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Runs a request, unless the command acts only on this machine. None if there is no cluster that keeps values.
+    /// Runs a request, unless the command acts only on this machine. None if this machine has no agent.
     fn ask<T>(&self, request: impl FnOnce(&Client) -> Result<T, Failure>) -> Result<Option<T>, Failure> {
         if self.place.local {
             return Ok(None);
         }
         match self.client.map_err(Failure::clone).and_then(request) {
             Ok(answer) => Ok(Some(answer)),
-            Err(failure) if !self.is_required && matches!(failure.cause, Cause::NoAgent | Cause::NoRoute) => {
+            Err(failure) if !self.is_required && failure.cause == Cause::NoAgent => {
                 warn_of_missing_cluster(&failure);
                 Ok(None)
             }
@@ -121,7 +120,7 @@ fn create(cluster: &Cluster<'_>, key: &SecretKey, value: &[u8], replace: bool, s
     Ok(written.as_ref().map_or(ExitCode::SUCCESS, write::code))
 }
 
-/// Stores a value in the cluster. A text takes the route that older agents have too.
+/// Stores a value in the cluster.
 fn send_value(
     client: &Client,
     key: SecretKey,
@@ -129,13 +128,6 @@ fn send_value(
     replace: bool,
     stacks: Vec<String>,
 ) -> Result<WrittenBody, Failure> {
-    if let Ok(text) = str::from_utf8(value) {
-        return client.send(
-            StoreSecret,
-            &SecretBody { key, value: Password(text.to_owned()), replace, stacks },
-            TIMEOUT,
-        );
-    }
     let value = FileBytes(value.to_vec());
     client.send(StoreBinarySecret, &BinarySecretBody { key, value, replace, stacks }, TIMEOUT)
 }
@@ -292,28 +284,4 @@ fn list_local() -> Result<Vec<SecretKey>, Failure> {
         keys.extend(names.filter(|name| is_external_name(name)).map(|name| SecretKey { name, kind }));
     }
     Ok(keys)
-}
-
-#[cfg(test)]
-mod tests {
-    use dunlin_api::ErrorBody;
-
-    use super::*;
-
-    /// True if a command goes on without the cluster after this error of the agent.
-    fn falls_back(kind: &str, reason: Option<&str>) -> bool {
-        let reason = reason.map(str::to_owned);
-        let body = ErrorBody { error: String::new(), kind: kind.to_owned(), reason, remedy: String::new() };
-        let place = SecretPlace { cluster: false, local: false };
-        let failure = Failure::from_api(body);
-        Cluster { client: Err(&failure), place, is_required: false }.ask(|_| Ok(())).is_ok()
-    }
-
-    #[test]
-    fn cluster_is_left_out_only_if_its_agent_lacks_the_route() {
-        assert!(falls_back("not-found", Some("no-such-route")));
-        assert!(falls_back("not-found", None));
-        assert!(!falls_back("too-many", Some("too-many-secrets")));
-        assert!(!falls_back("timed-out", None));
-    }
 }

@@ -58,7 +58,7 @@ pub(super) fn run(client: &Client, args: &Top) -> CommandResult {
     client.get(GetStatus.read_as::<IgnoredAny>())?;
     let first_command = (!args.view.is_empty()).then(|| args.view.join(" "));
     let ended = Session::start(client, first_command).and_then(Session::run);
-    ended.map_err(|error| Failure::failed(format!("cannot use the terminal: {error}")))?
+    ended.map_err(|error| Failure::failed(format!("cannot use the terminal: {error}")))
 }
 
 /// The state with its connections to the terminal and the agent.
@@ -85,8 +85,8 @@ impl Session {
         Ok(Self { app, painter, screen, client: client.clone(), sender, inputs, logs })
     }
 
-    /// Runs until the user quits. The outer error is the terminal's.
-    fn run(mut self) -> io::Result<CommandResult> {
+    /// Runs until the user quits, or the terminal fails.
+    fn run(mut self) -> io::Result<ExitCode> {
         loop {
             let is_busy = self.receive();
             for effect in self.app.take_effects(now_ms()) {
@@ -123,11 +123,10 @@ impl Session {
         is_busy
     }
 
-    /// Returns the command's result if the effect ends it.
-    fn perform(&mut self, effect: Effect) -> io::Result<Option<CommandResult>> {
+    /// Returns the command's exit code if the effect ends it.
+    fn perform(&mut self, effect: Effect) -> io::Result<Option<ExitCode>> {
         match effect {
-            Effect::Quit => return Ok(Some(Ok(ExitCode::SUCCESS))),
-            Effect::Fail(failure) => return Ok(Some(Err(failure))),
+            Effect::Quit => return Ok(Some(ExitCode::SUCCESS)),
             Effect::Send(request) => {
                 let client = self.client.clone();
                 let to_loop = self.sender.clone();

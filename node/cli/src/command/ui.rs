@@ -23,7 +23,8 @@ use crate::failure::{Failure, Kind};
 use crate::render;
 
 pub(super) fn run(client: &Client, args: &Ui) -> CommandResult {
-    check_agent(client)?;
+    // Fail in the terminal, and not in the browser, if the agent is unreachable.
+    client.get(ListProblems.read_as::<IgnoredAny>())?;
     let port = args.port.unwrap_or(0);
     let cannot_listen = |error| {
         Failure::new(Kind::Failed, format!("cannot listen on 127.0.0.1:{port}: {error}"), "choose another --port")
@@ -43,16 +44,6 @@ pub(super) fn run(client: &Client, args: &Ui) -> CommandResult {
     }
     server.serve(&listener);
     Ok(ExitCode::SUCCESS)
-}
-
-/// Fails in the terminal, and not in the browser, if the agent is unreachable or too old.
-fn check_agent(client: &Client) -> Result<(), Failure> {
-    match client.get(ListProblems.read_as::<IgnoredAny>()) {
-        Err(failure) if failure.kind == Kind::Usage => {
-            Err(Failure::new(Kind::Failed, "the agent is too old for `dunlin ui`", "upgrade it, or use another node"))
-        }
-        answer => answer.map(drop),
-    }
 }
 
 /// True if standard input is a terminal that this process may read. A background job that reads it is stopped.

@@ -31,8 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
     match args {
         Volume::Ls(listing) => {
-            // An older agent knows no copies.
-            let rows = fetch(client, ListCopies, listing).or_else(|_| fetch(client, ListVolumes, listing))?;
+            let rows = fetch(client, ListCopies, listing)?;
             show(&rows, listing, |rows| {
                 print_volumes(rows)?;
                 volume_move::print_moves(client)

@@ -124,8 +124,8 @@ pub(super) fn move_away(
     is_wanted: impl Fn(&VolumeRow) -> bool,
     warnings: &[String],
 ) -> Result<(), Failure> {
-    // The moves come first, so that data which has just arrived elsewhere does not move on. An older agent has none.
-    let mut under_way = client.get(ListMoves).unwrap_or_default();
+    // The moves come first, so that data which has just arrived elsewhere does not move on.
+    let mut under_way = client.get(ListMoves)?;
     under_way.retain(|row| row.progress.state() != Some(MoveStatus::Failed));
 
     let mut named = BTreeSet::new();
@@ -152,15 +152,13 @@ pub(super) fn move_away(
 
 /// Waits until no data moves away from a node.
 pub(super) fn wait_for_all(client: &Client, node_name: &str) -> Result<(), Failure> {
-    // An older agent has no such route.
-    let rows = client.get(ListMoves).unwrap_or_default().into_iter().filter(|row| row.from == node_name);
+    let rows = client.get(ListMoves)?.into_iter().filter(|row| row.from == node_name);
     rows.filter_map(|row| row.volumes.into_iter().next()).try_for_each(|volume| follow(client, &volume).map(drop))
 }
 
 /// Prints the moves below `dunlin volume ls`, if there are any.
 pub(super) fn print_moves(client: &Client) -> Result<(), Failure> {
-    // An older agent has no such route.
-    let rows = client.get(ListMoves).unwrap_or_default();
+    let rows = client.get(ListMoves)?;
     if rows.is_empty() {
         return Ok(());
     }

@@ -225,7 +225,7 @@ impl StackWait {
         let mut open_jobs = Vec::new();
         let mut lasting = BTreeMap::new();
         for (service, monitor) in &self.services {
-            // An older agent does not report which revisions it wrote.
+            // A write reports no revision for a service that it leaves alone.
             let is_in_force = match written.revisions.get(service) {
                 Some(revision) => check_revision(service, revision, hlc, rollouts.get(service))?,
                 None => true,

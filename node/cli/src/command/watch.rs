@@ -1,7 +1,7 @@
 //! Gives a command that waits the current rows of some listings, and wakes it when they change.
 //!
 //! The first read is a plain listing, so a command that has nothing to wait for opens no stream. The first wait opens
-//! the stream of changes. If the agent is too old for that or has too many streams open, the listings are polled.
+//! the stream of changes. If the agent has too many streams open, the listings are polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -34,7 +34,7 @@ enum Link {
     Opening,
     Open,
     Lost(Failure),
-    /// The agent is too old for the stream, or has too many streams open.
+    /// The agent has too many streams open.
     Polling,
 }
 
@@ -191,7 +191,7 @@ fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
             }
             Message::Synced { .. } => Link::Open,
             Message::Lost(failure) if !failure.is_at_stream_limit => Link::Lost(failure),
-            Message::Lost(_) | Message::Unsupported(_) => Link::Polling,
+            Message::Lost(_) => Link::Polling,
         };
         let Some(shared) = shared.upgrade() else { return };
         let mut mirror = shared.0.lock();

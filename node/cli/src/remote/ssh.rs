@@ -189,9 +189,6 @@ fn explain_exit(address: &Address, code: Option<i32>, output: &str) -> HostError
             let what = format!("cannot log in to {address}");
             return HostError { what, remedy: try_by_hand(address), is_timeout: has("timed out") };
         }
-        Some(2) if has("unrecognized subcommand") => {
-            ("dunlin there is too old for connections over SSH".to_owned(), "upgrade dunlin on that host")
-        }
         Some(127) if has("sudo:") => ("sudo is not installed there".to_owned(), "log in as root, without ?sudo"),
         Some(code) if code == 127 || has("command not found") => (
             "dunlin is not installed there, or not on the PATH of an SSH command".to_owned(),
@@ -226,7 +223,6 @@ mod tests {
             (1, "sudo: dunlin: command not found", "dunlin is not installed"),
             (127, "sh: 1: sudo: not found", "sudo is not installed"),
             (1, "sudo: a password is required", "sudo refuses"),
-            (2, "error: unrecognized subcommand 'relay'", "too old"),
             (1, "This account is currently not available.", "`dunlin relay` exited with 1"),
         ] {
             let error = explain_exit(&address, Some(code), output);

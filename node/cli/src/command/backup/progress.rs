@@ -63,7 +63,7 @@ pub(super) fn with_traffic<T>(client: &Client, target: &str, title: &str, work: 
         let mut tally = Tally::default();
         let mut logged = Instant::now();
         loop {
-            // An agent of version 0.3.0 lacks the route.
+            // The work reports its own failure, so a missed poll only leaves the line as it is.
             if let Ok(rows) = client.get(ListBackupTransfers) {
                 for row in rows.into_iter().filter(|row| row.target == target || target.contains(['/', ':'])) {
                     tally.add(row);

@@ -30,14 +30,11 @@ use super::{CommandResult, exec, logs};
 use crate::args::Logs;
 use crate::args::compose::{self, Ansi, ProjectChoice, Verb};
 use crate::client::Client;
-use crate::failure::{Cause, Failure, Kind};
+use crate::failure::{Failure, Kind};
 use crate::render;
 
 pub(super) fn run(client: &Client, choice: &ProjectChoice, verb: &Verb) -> CommandResult {
     dispatch(client, choice, verb).map_err(|mut failure| {
-        if failure.cause == Cause::NoRoute {
-            return Failure::new(Kind::Failed, "this agent is too old for the command", "dunlin upgrade");
-        }
         // Docker Compose exits with 1 for every failure.
         if failure.kind != Kind::OutputClosed {
             failure.kind = Kind::Failed;

@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::command::address::HOOK_TIMEOUT;
 use crate::command::node_edit::{remaining_replicas, wait_for_moved_services};
 use crate::command::volume_move::{has_standby, move_away, wait_for_all};
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 use crate::render;
 
 /// The timeout of one request.
@@ -53,16 +53,13 @@ pub(super) fn leave(
     }
     drain(client, me, Duration::from_secs(args.timeout.into()))?;
     list_kept_data(client, me)?;
-    warn_of_set_aside(client, me);
+    warn_of_set_aside(client, me)?;
     let stays_drained = |why: &str| {
         eprintln!("warning: {0} stays drained; `dunlin node undrain {0}` ends that", me.name);
         Failure::failed(why)
     };
-    match client.call(LeaveCluster.untyped(), REQUEST_TIMEOUT) {
-        Err(failure) if failure.kind == Kind::Usage => return Err(stays_drained("its agent is an older version")),
-        // A removed agent may exit before it answers.
-        Ok(_) | Err(_) => {}
-    }
+    // A removed agent may exit before it answers, so an error counts only if the node stays a member.
+    let answer = client.call(LeaveCluster.untyped(), REQUEST_TIMEOUT);
     let has_exited = || is_agent_running(data_dir).map(|is_running| !is_running);
     let is_removed = || match client.get(ListEvents { follow: false }) {
         Ok(Events(events)) => {
@@ -72,6 +69,9 @@ pub(super) fn leave(
         Err(_) => Ok(has_exited()? && has_peers(data_dir).is_ok_and(|has_peers| !has_peers)),
     };
     if !wait_until(REMOVAL_TIMEOUT, is_removed)? {
+        if let Err(failure) = answer {
+            eprintln!("warning: {}", failure.message());
+        }
         let nodes = client.get(ListNodes).unwrap_or_default();
         return Err(stays_drained(explain_missing_removal(&nodes)));
     }
@@ -112,14 +112,15 @@ pub(super) fn hand_over_data(
     Ok(())
 }
 
-/// Names the writes that only this host has. Their problems end with its membership. An older agent lists none.
-fn warn_of_set_aside(client: &Client, me: &NodeRow) {
-    for row in client.get(ListProblems).unwrap_or_default() {
+/// Names the writes that only this host has. Their problems end with its membership.
+fn warn_of_set_aside(client: &Client, me: &NodeRow) -> Result<(), Failure> {
+    for row in client.get(ListProblems)? {
         let is_set_aside = row.has_reason(ProblemReason::WritesSetAside) || row.has_reason(ProblemReason::DataDamaged);
         if is_set_aside && row.node.as_ref() == Some(&me.name) {
             eprintln!("warning: set-aside writes of {} stay on this host, and leave the cluster with it", row.subject);
         }
     }
+    Ok(())
 }
 
 /// Prints the data whose home stays here. Once the node has left, a repeated command could not find it.
@@ -138,7 +139,7 @@ fn explain_missing_removal(nodes: &[NodeRow]) -> &'static str {
     if nodes.is_empty() {
         "its agent does not answer"
     } else if nodes.iter().any(|node| !node.me && node.state() == Some(MemberState::Alive)) {
-        "no other node has removed it; they may be out of reach, or run an older version"
+        "no other node has removed it; they may be out of reach"
     } else {
         "no other node answers; check this host's network"
     }
@@ -182,14 +183,14 @@ fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure
     Ok(())
 }
 
-/// Waits until other nodes serve this node's floating addresses. An older agent has none.
+/// Waits until other nodes serve this node's floating addresses.
 fn hand_over_addresses(client: &Client) -> Result<(), Failure> {
-    let held = || client.get(ListAddresses).into_iter().flatten().filter(|row| row.mine);
-    wait_until(HANDOVER_TIMEOUT, || Ok(!held().any(|row| row.candidates > 1)))?;
+    let held = || client.get(ListAddresses).map(|rows| rows.into_iter().filter(|row| row.mine));
+    wait_until(HANDOVER_TIMEOUT, || Ok(!held()?.any(|row| row.candidates > 1)))?;
     // This node keeps a routed address until its successor's hook has succeeded.
     let has_successor = |row: &AddressRow| row.owners.len() > 1;
-    wait_until(HOOK_TIMEOUT, || Ok(!held().any(|row| has_successor(&row))))?;
-    for row in held().filter(has_successor) {
+    wait_until(HOOK_TIMEOUT, || Ok(!held()?.any(|row| has_successor(&row))))?;
+    for row in held()?.filter(has_successor) {
         eprintln!("warning: no hook has moved {} to another node; see `dunlin address ls` there", row.address);
     }
     Ok(())
@@ -220,12 +221,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_is_suspected_only_if_a_peer_is_alive() {
+    fn peers_are_suspected_only_if_a_peer_is_alive() {
         let explain = |peer: &str| {
             let me = NodeRow { me: true, state: Some("alive".to_owned()), ..NodeRow::default() };
             explain_missing_removal(&[me, NodeRow { state: Some(peer.to_owned()), ..NodeRow::default() }])
         };
-        assert!(explain("alive").contains("older version"));
+        assert!(explain("alive").contains("out of reach"));
         assert_eq!(explain("suspect"), "no other node answers; check this host's network");
         assert_eq!(explain("down"), "no other node answers; check this host's network");
     }

@@ -8,7 +8,7 @@ use dunlin_host::clock::wall_nanos;
 
 use super::lines::LogTime;
 use crate::client::Client;
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 
 /// The number of bytes per read.
 const CHUNK_SIZE: usize = 64 * 1024;
@@ -33,8 +33,6 @@ pub(super) struct LogReader {
 /// The response to one request.
 pub(super) struct LogStream {
     body: ResponseBody,
-    /// False if an older agent sends the bare output.
-    is_framed: bool,
     decoder: FrameDecoder,
     buffer: Vec<u8>,
     /// The output at the start of the response that was read before.
@@ -98,19 +96,8 @@ impl LogReader {
                 (None, None) => request.tail = Some(0),
             }
         }
-        let (body, is_framed) = match client.stream(request.clone()) {
-            Ok(body) => (body, true),
-            // The agent may be too old for the route. If it has another reason, it refuses the next request too.
-            Err(failure) if failure.kind == Kind::Usage => {
-                if repeated.is_some_and(|position| position.time_ns.is_some()) {
-                    request.tail = Some(0);
-                }
-                self.is_caught_up = request.follow;
-                (client.stream(without_times(request))?, false)
-            }
-            Err(failure) => return Err(failure),
-        };
-        Ok(LogStream { body, is_framed, decoder: FrameDecoder::default(), buffer: vec![0; CHUNK_SIZE], repeated })
+        let body = client.stream(request)?;
+        Ok(LogStream { body, decoder: FrameDecoder::default(), buffer: vec![0; CHUNK_SIZE], repeated })
     }
 
     /// Waits for the next part of a response, and passes its frames to `visit`. Returns false at the end.
@@ -125,10 +112,6 @@ impl LogReader {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(true),
             Err(error) => return Err(interrupted(error)),
         };
-        if !stream.is_framed {
-            self.accept(Frame::output(None, received), &mut stream.repeated, &mut visit);
-            return Ok(true);
-        }
         stream.decoder.push(received);
         while let Some(frame) = stream.decoder.next_frame().map_err(interrupted)? {
             self.accept(frame, &mut stream.repeated, &mut visit);
@@ -180,13 +163,10 @@ impl LogReader {
     }
 }
 
-fn without_times(request: ReadTimedLogs) -> ReadLogs {
-    ReadLogs { replica: request.replica, allocation: request.allocation, follow: request.follow, tail: request.tail }
-}
-
 /// The number of bytes that a log has now.
 fn measure(client: &Client, request: &ReadTimedLogs) -> Result<u64, Failure> {
-    let mut output = client.stream(ReadLogs { follow: false, ..without_times(request.clone()) })?;
+    let ReadTimedLogs { replica, allocation, tail, .. } = request.clone();
+    let mut output = client.stream(ReadLogs { replica, allocation, follow: false, tail })?;
     io::copy(&mut output, &mut io::sink()).map_err(interrupted)
 }
 
@@ -196,9 +176,6 @@ fn interrupted(error: impl std::fmt::Display) -> Failure {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::io::{BufRead as _, BufReader, Write as _};
-    use std::os::unix::net::UnixListener;
-
     use super::*;
     use crate::command::tests::agent;
 
@@ -249,20 +226,5 @@ pub(super) mod tests {
     fn log_without_times_resumes_at_its_offset_or_its_end() {
         assert_eq!(resume(None, &[(0, "a\n")], &[(0, "a\nb\n")]).0, "b\n");
         assert!(resume(Some(1), &[(0, "a\n")], &[]).1.contains("tail=0"));
-    }
-
-    #[test]
-    fn agent_without_the_route_is_asked_for_bare_output() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let agent = UnixListener::bind(dir.path().join("dunlin.sock")).expect("a socket");
-        std::thread::spawn(move || {
-            for response in ["404 No\r\n\r\n{\"error\":\"no route\",\"kind\":\"not-found\"}", "200 OK\r\n\r\nold\n"] {
-                let (mut stream, _) = agent.accept().expect("a connection");
-                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
-                write!(stream, "HTTP/1.1 {response}").expect("room");
-            }
-        });
-        let mut reader = LogReader::new(ReadTimedLogs::default());
-        assert_eq!(read_once(&mut reader, &crate::client::local(dir.path())), "old\n");
     }
 }

@@ -21,8 +21,7 @@ use crate::failure::{Failure, Kind};
 /// # Errors
 /// A file or folder has other content on this machine, and has changed since the deploy.
 pub(in crate::command) fn refuse_edited(client: &Client, names: &[String]) -> Result<(), Failure> {
-    // An older agent has no such route, and the restart itself reports a wrong name.
-    let mut rows = client.get(ListShippedFiles { of: Some(names.join(",")) }).unwrap_or_default();
+    let mut rows = client.get(ListShippedFiles { of: Some(names.join(",")) })?;
     for row in &mut rows {
         if let Some(local) = find_written_path(&row.path).and_then(|path| std::path::absolute(path).ok()) {
             row.path = normalize(&local.to_string_lossy());

@@ -78,7 +78,7 @@ impl Draft {
         trips: Result<Vec<RoundTripsRow>, Failure>,
     ) -> Result<Self, Failure> {
         let mut left_out = Vec::new();
-        // An older agent does not have this endpoint. All latencies are guessed then.
+        // Without round trips, all latencies are guessed.
         let mut trips = trips.unwrap_or_else(|failure| {
             left_out.push(format!("round trips: {}", failure.message()));
             Vec::new()

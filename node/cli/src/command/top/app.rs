@@ -46,7 +46,6 @@ pub(super) enum Input {
 #[derive(Debug)]
 pub(super) enum Effect {
     Quit,
-    Fail(Failure),
     Send(Request),
     /// Close all logs, and discard their pending lines.
     CloseLogs,
@@ -318,7 +317,6 @@ impl App {
                 }
             }
             Message::Lost(failure) => self.lose_link(failure.message(), self.now_ms()),
-            Message::Unsupported(failure) => self.effects.push(Effect::Fail(failure)),
         }
     }
 

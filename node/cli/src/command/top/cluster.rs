@@ -15,7 +15,6 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::Phase;
 use serde_json::{Map, Value};
 
-use crate::command::listing::read_node;
 use crate::render::table::or_empty;
 
 /// The key of a row in the stream of changes.
@@ -56,7 +55,7 @@ impl Cluster {
             Topic::Allocations => update(&mut self.allocations, put, delete, |row| {
                 Box::new(crate::render::replica::with_image_health(read_lenient(row)))
             }),
-            Topic::Nodes => update(&mut self.nodes, put, delete, read_node),
+            Topic::Nodes => update(&mut self.nodes, put, delete, read_lenient),
             Topic::Rollouts => update(&mut self.rollouts, put, delete, read_lenient),
             Topic::Events => update(&mut self.events, put, delete, read_lenient),
         }

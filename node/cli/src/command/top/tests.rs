@@ -34,7 +34,7 @@ fn replica(name: &str, node: &str, phase: &str) -> Value {
 }
 
 fn node(name: &str, zone: &str) -> Value {
-    json!({"id": format!("id-{name}"), "name": name, "zone": zone, "state": "alive", "allocations": 1,
+    json!({"id": format!("id-{name}"), "name": name, "zone": zone, "state": "alive", "replicas": 1,
         "cpu_milli": 2_000, "cpu_reserved_milli": 500, "memory_bytes": 1 << 30})
 }
 
