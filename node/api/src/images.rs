@@ -105,7 +105,7 @@ pub struct LocalImageBody {
 pub struct PushAdvice {
     /// True if a deploy should push the image.
     pub push: bool,
-    /// False if the image came from its registry, judging by `unverified_digests`.
+    /// False if the image came from its registry, judging by `unverified_digests`. The command of 0.5.0 reads it.
     #[serde(default)]
     pub built: Option<bool>,
 }

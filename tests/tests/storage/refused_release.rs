@@ -9,6 +9,7 @@ use dunlin_tests::site::{Machine, Site, can_run};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 
+use super::failover::{arm, wait_until_armed};
 use super::standby::{deploy_shop, find_point, read, wait_for_problem, write};
 use super::support::{run, until_shown, wait_for_writes};
 use super::versions::list_starts;
@@ -51,6 +52,7 @@ fn upgrade_beside_a_live_node_fails_and_one_with_all_agents_stopped_keeps_data_a
     }
     let site = start_old_cluster();
     let home = &site.hosts[0];
+    arm(home);
     let starts: Vec<String> = site.hosts.iter().map(list_starts).collect();
     std::fs::copy(dunlin(), home.path("/root/dunlin")).unwrap();
 
@@ -63,8 +65,11 @@ fn upgrade_beside_a_live_node_fails_and_one_with_all_agents_stopped_keeps_data_a
     site.wait_for_engines();
     assert_eq!(home.sh("dunlin --version"), "dunlin 0.4.0");
 
+    home.sh("dunlin volume protect standby");
+    wait_until_armed(home, false);
     upgrade_stopped(&site.hosts);
     site.wait_for_engines();
+    arm(home);
     write(home, "two");
     wait_for_writes(home, "shop_data");
     assert_eq!(read(home), "one two / one two");

@@ -157,7 +157,8 @@ impl Gossip {
     fn has_synced(&self, id: LinkId, link: &Link) -> bool {
         let is_copying = link.empty || matches!(self.catch_up, CatchUp::Copy { from: Some((from, _)) } if from == id);
         let is_walking = link.progress.subtrees > 0 || self.walk.is_some_and(|walk| walk.link == id);
-        let pause = if is_copying || is_walking { SYNC_TIMEOUT } else { self.config.timing.settle };
+        let is_busy = is_copying || is_walking || link.has_queued_frames();
+        let pause = if is_busy { SYNC_TIMEOUT } else { self.config.timing.settle };
         link.sync_frame_at + pause <= self.now
     }
 }

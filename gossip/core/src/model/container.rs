@@ -214,7 +214,7 @@ pub struct ContainerFile {
 
 /// The bytes of a config or secret. `Debug` shows only their number.
 ///
-/// Records encode them like a string, as which 0.3.0 and earlier have stored them.
+/// Records encode them like a string, because 0.3.0 and earlier stored a string.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FileContent(pub Vec<u8>);
 

@@ -80,6 +80,11 @@ impl Link {
         }
     }
 
+    /// True if frames wait for credit.
+    pub(crate) const fn has_queued_frames(&self) -> bool {
+        self.queued > 0
+    }
+
     /// True if more of a full copy should be queued.
     pub(crate) fn wants_copy(&self) -> bool {
         let waiting: usize = self.queues[FrameClass::Sync as usize].iter().map(|frame| frame.bytes().len()).sum();

@@ -20,7 +20,6 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::engine::TOO_OLD_REMEDY;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, ServiceKey, StackName};
 use dunlin_gossip::time::{Duration, Wall};
@@ -170,8 +169,10 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
     let live = known.allocations.values().filter(|alloc| alloc.phase.is_live()).count();
     let refused = known.stated().filter(|_| node.gossip().refuses(id));
     let (reason, text) = match known.state? {
-        MemberState::Down if let Some(NodeHeader { version, .. }) = refused => {
-            (ProblemReason::NodeDown, format!("last ran dunlin {version}, which is too old; {TOO_OLD_REMEDY}"))
+        // A refused node stays alive while a node of an earlier release vouches for it.
+        MemberState::Down | MemberState::Alive if let Some(NodeHeader { version, .. }) = refused => {
+            let way = "stop its agent, replace its binary, and start it again";
+            (ProblemReason::NodeDown, format!("last ran dunlin {version}, which is too old; {way}"))
         }
         MemberState::Down if node.lacks_agent(id) => (
             ProblemReason::NodeDown,

@@ -183,11 +183,10 @@ impl Sender {
 
     /// Makes a cut, and starts a tail from it if that is wanted and possible. The receiver learns why it is not.
     pub(super) fn cut_with_tail(&mut self) -> Result<CutOutcome, CopyError> {
-        let wants_tail = self.wants_tail;
-        if !wants_tail && self.changed_at.elapsed() > TRACKING {
+        if !self.wants_tail && self.changed_at.elapsed() > TRACKING {
             self.tracker = None;
         }
-        let tracking = if wants_tail || self.tracker.is_some() { self.track_writes() } else { Ok(()) };
+        let tracking = if self.wants_tail || self.tracker.is_some() { self.track_writes() } else { Ok(()) };
         let outcome = self.try_cut()?;
         if !outcome.is_empty {
             self.changed_at = Instant::now();
@@ -195,7 +194,7 @@ impl Sender {
 
         let earlier = self.tail.take();
         let obstacle = match tracking {
-            _ if !wants_tail => None,
+            _ if !self.wants_tail => None,
             Ok(()) => self.start_tail(earlier.as_ref(), &outcome)?,
             Err(obstacle) => Some(obstacle),
         };

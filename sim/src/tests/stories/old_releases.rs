@@ -3,7 +3,6 @@
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::{Node, query};
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::engine::TOO_OLD_REMEDY;
 use dunlin_gossip::time::Wall;
 
 use crate::scenario::DataOrder;
@@ -86,7 +85,7 @@ stories! {
         require(worlds.iter().any(|world| node(world, 0).gossip().links().count() == 0), "its links end")?;
         let problems = query::problems(node(&worlds[0], 1), Wall(0));
         let down = problems.iter().find(|row| row.reason == ProblemReason::NodeDown.code());
-        let names_the_way = down.is_some_and(|row| row.text.contains("0.4.0") && row.text.contains(TOO_OLD_REMEDY));
+        let names_the_way = down.is_some_and(|row| row.text.contains("0.4.0") && row.text.contains("replace its binary"));
         require(names_the_way, "its problem names its version and the remedy")?;
 
         restart_with(story.at("60s"), HostFault::InstallNewRelease, &[0]).settle("60s", [])

@@ -20,6 +20,7 @@ use super::peers::SAVE_BEFORE;
 use super::receive::Refusal;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
+use crate::upgrade::trial::is_on_trial;
 
 /// The time between two cuts of data that changes, and of data that does not.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
@@ -259,7 +260,13 @@ impl Feed {
                 Refusal::Failed(failure) => FeedOutcome::Failed(failure),
             })?;
         self.report(FeedOutcome::Accepted { copy_age, lineages: list_lineages(&offer.data()) }).await;
-        let originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
+        let mut originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;
+        if is_on_trial() {
+            // If this agent fails, its predecessor opens the data again. Before 0.5.0, none reads owed marks.
+            for original in &mut originals {
+                original.owed_mark = None;
+            }
+        }
         let writers = drivers.writers_of(transfer.roots.keys().cloned().collect());
         let trusts_write_events = transfer.trusts_write_events;
         let copy_pause = transfer.copy_pause;

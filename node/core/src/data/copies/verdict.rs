@@ -248,3 +248,25 @@ pub(crate) fn is_copy_needed(view: &View, group: GroupId) -> bool {
     let is_ordered = view.moves().iter().any(|(id, order)| order.group == group || id.0 == group.0);
     is_needed || is_ordered || own_old_data.any(|old| old.group == group)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_gossip::time::Wall;
+
+    /// Version 0.3.0 has left such cuts.
+    #[test]
+    fn cut_without_a_lineage_becomes_a_point_if_its_home_has_counted_further() {
+        let name = VolumeName("data".to_string());
+        let root = HeldRoot { since: Hlc(1), is_protected: true, mark: Some(Lineage::default().mark_at(5)) };
+        let held = HeldCut { changed_at: Wall(0), roots: [(name.clone(), root)].into() };
+        let judge = |number| {
+            let offered = OfferedData { mark: Some(number), ..OfferedData::unmarked(name.clone(), Hlc(1)) };
+            compare_with_copy(&View::new(NodeId([1; 16])), GroupId(1), &[offered], &held)
+        };
+
+        assert_eq!(judge(6), Verdict::Accept { last_point: None });
+        assert_eq!(judge(7), Verdict::Accept { last_point: Some(PointKind::Last) });
+        assert_eq!(judge(4), Verdict::Diverged(name.clone()));
+    }
+}

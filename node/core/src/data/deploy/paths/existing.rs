@@ -26,7 +26,7 @@ impl Rules<'_> {
             PathOwner::Unknown => holders.iter().all(|(_, found)| found.kind == Kind::EmptyFolder),
             PathOwner::System | PathOwner::Several => false,
         };
-        let is_local = holders.iter().any(|(_, found)| found.is_on_network.is_some()) && !self.is_on_network(path);
+        let is_local = !holders.is_empty() && !self.is_on_network(path);
 
         usage.has_single_writer
             && !usage.has_replicated_writer
