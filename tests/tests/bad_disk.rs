@@ -183,7 +183,7 @@ fn agent_starts_and_runs_on_a_full_disk_and_recovers() {
     expect_write("this node's disk is full");
     let tokens = count_tokens();
     let doctor = text(&run(&data, &["doctor"]).stdout);
-    assert!(doctor.lines().any(|line| line.starts_with("fail  disk") && line.contains("0 of 8 MiB")), "{doctor}");
+    assert!(doctor.lines().any(|line| line.starts_with("fail  disk") && line.contains(" of 8 MiB")), "{doctor}");
     assert!(text(&run(&data, &["nodes"]).stdout).contains("disk-full"));
     drop(first);
 

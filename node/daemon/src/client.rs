@@ -5,37 +5,41 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{SOCKET_FILE, TIMEOUT};
+use crate::{LOG_FILE, SOCKET_FILE, TIMEOUT};
 
 /// The longest message on a control socket, in bytes.
 pub const MAX_MESSAGE: u64 = 256 << 20;
 
 /// A connection to a background process. Reads and writes time out if the process hangs.
 #[derive(Debug)]
-pub struct Client(BufReader<UnixStream>);
+pub struct Client {
+    stream: BufReader<UnixStream>,
+    directory: PathBuf,
+}
 
 impl Client {
     /// Connects to the process of `directory`.
     pub fn connect(directory: &Path) -> io::Result<Self> {
         // A socket's path is limited to 107 bytes. A path through `/proc/self/fd` is short for any directory.
-        let directory = File::open(directory)?;
-        let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd()))?;
+        let opened = File::open(directory)?;
+        let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET_FILE}", opened.as_raw_fd()))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Self(BufReader::new(stream)))
+        Ok(Self { stream: BufReader::new(stream), directory: directory.to_owned() })
     }
 
     /// Sends a request as one line of JSON, and reads such a line.
     pub fn ask<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> io::Result<T> {
+        let log = self.directory.join(LOG_FILE);
         let line = self.exchange(&encode_line(request)?, |stream| {
             let mut line = String::new();
             match stream.take(MAX_MESSAGE).read_line(&mut line)? {
-                0 => Err(io::Error::other("the process does not answer; see the log in its directory")),
+                0 => Err(io::Error::other(format!("the process does not answer; see {}", log.display()))),
                 _ => Ok(line),
             }
         })?;
@@ -47,11 +51,11 @@ impl Client {
     pub fn exchange(
         &mut self,
         request: &[u8],
-        read: fn(&mut BufReader<UnixStream>) -> io::Result<String>,
+        read: impl FnOnce(&mut BufReader<UnixStream>) -> io::Result<String>,
     ) -> io::Result<String> {
-        let reply = self.0.get_mut().write_all(request).and_then(|()| read(&mut self.0));
+        let reply = self.stream.get_mut().write_all(request).and_then(|()| read(&mut self.stream));
         if reply.is_err() {
-            let _ = self.0.get_ref().shutdown(Shutdown::Both);
+            let _ = self.stream.get_ref().shutdown(Shutdown::Both);
         }
         reply
     }

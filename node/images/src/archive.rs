@@ -134,8 +134,10 @@ fn unpack(mut entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
     } else if is_zstd(&start) {
         let mut decoder = zstd::Decoder::with_buffer(entry)?;
         decoder.window_log_max(MAX_WINDOW_LOG)?;
-        Hasher::copy(decoder, &*file)
-            .map_err(|error| io::Error::new(error.kind(), format!("cannot decompress a zstd layer: {error}")))
+        Hasher::copy(decoder, &*file).map_err(|error| match error.raw_os_error() {
+            Some(_) => error,
+            None => io::Error::new(error.kind(), format!("cannot decompress a zstd layer: {error}")),
+        })
     } else {
         Hasher::copy(entry, &*file)
     };

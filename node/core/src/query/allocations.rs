@@ -108,7 +108,7 @@ pub(super) fn allocation_row(
     if !view.is_up(at) || base.ended_ms.is_some() || matches!(alloc.phase, Phase::Stopping | Phase::Exited) {
         return base;
     }
-    startup::extend(view, base, alloc, || image_of(&view.wanted(&alloc.replica)?.service))
+    startup::add_start_state(view, base, alloc, || image_of(&view.wanted(&alloc.replica)?.service))
 }
 
 fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Option<Leaving>) -> AllocationRow {

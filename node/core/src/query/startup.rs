@@ -45,7 +45,7 @@ pub struct FirstStartFailureRow {
 }
 
 /// Adds the state of an allocation's start to its row. `next_image` is the image of the revision in force.
-pub(super) fn extend(
+pub(super) fn add_start_state(
     view: &View,
     mut row: AllocationRow,
     alloc: &Allocation,

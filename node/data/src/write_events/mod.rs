@@ -75,7 +75,7 @@ fn cannot<E: Into<io::Error>>(action: &'static str) -> impl Fn(E) -> Unavailable
     move |error| Unavailable::Io { action, error: Arc::new(error.into()) }
 }
 
-/// Passes a panic on, since the thread that panicked may have dropped an event.
+/// Passes a panic on, which `parking_lot` would not. The thread that panicked may have dropped an event.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a thread panicked while it handled write events")
 }

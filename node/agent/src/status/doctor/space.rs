@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use dunlin_api::{CheckRow, Verdict};
-use dunlin_host::space::{MIB, Space};
+use dunlin_core::text;
+use dunlin_host::space::Space;
 
 use super::DISK;
 
@@ -13,7 +14,7 @@ pub(crate) async fn add_free_space(checks: &mut [CheckRow], data_dir: &Path) {
     let Some(space) = Space::measure(data_dir).await else { return row.seen.insert_str(0, "free space unknown; ") };
     let Space { bytes, inodes, .. } = space;
     let few_inodes = if space.has_few_inodes() { format!(" and {} inodes", inodes.free) } else { String::new() };
-    row.seen = format!("{} of {} MiB{few_inodes} free; {}", bytes.free / MIB, bytes.total / MIB, row.seen);
+    row.seen = format!("{} of {}{few_inodes} free; {}", text::bytes(bytes.free), text::bytes(bytes.total), row.seen);
     let verdict = if space.is_full(false) { Verdict::Fail } else { Verdict::Warn };
     if space.is_low() && verdict >= row.verdict {
         row.verdict = verdict;

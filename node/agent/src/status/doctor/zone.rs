@@ -42,7 +42,7 @@ async fn ask_soa(listen: SocketAddr, zone: &str) -> Result<(), String> {
         Some(Lookup { code: 0, has_answer: true, .. }) => Ok(()),
         Some(Lookup { code: 0, .. }) => Err("it has no SOA record of the zone".to_owned()),
         Some(Lookup { code, .. }) => Err(format!("it answers with code {code}")),
-        None => Err("no answer".to_owned()),
+        None => Err("no answer, or nothing listens there".to_owned()),
     }
 }
 

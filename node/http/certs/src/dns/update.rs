@@ -108,7 +108,7 @@ impl Updater {
     }
 }
 
-/// Puts the length of at most 64 KiB before them.
+/// Prefixes `bytes` with their length as two bytes.
 fn with_length(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u16).to_be_bytes(), bytes].concat()
 }
