@@ -80,21 +80,6 @@ word_accessors! {
 }
 
 impl DataChange {
-    /// The action for data whose standby replaces its lost home by itself.
-    pub const TAKE_OVER: &str = DataAction::TakeOver.as_str();
-    /// The action for armed data whose home can no longer reach a majority.
-    pub const STOP: &str = DataAction::Stop.as_str();
-    /// The action for data whose standby can replace its lost home.
-    pub const PROMOTE: &str = DataAction::Promote.as_str();
-    /// The action for data that has no other copy.
-    pub const LOSE: &str = DataAction::Lose.as_str();
-    /// The action for data whose standby is lost.
-    pub const UNPROTECT: &str = DataAction::Unprotect.as_str();
-    /// The action for data that stays in use at a site without an uplink.
-    pub const CUT_OFF: &str = DataAction::CutOff.as_str();
-    /// The action for data that a drain moves.
-    pub const MOVE: &str = DataAction::Move.as_str();
-
     fn of_group(view: &View, group: &DataGroup, action: DataAction) -> Self {
         Self {
             volumes: group.members.keys().map(ToString::to_string).collect(),

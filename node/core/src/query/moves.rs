@@ -55,9 +55,6 @@ pub struct MoveProgress {
 }
 
 impl MoveProgress {
-    /// The state of a move that needs an operator.
-    pub const FAILED: &str = MoveStatus::Failed.as_str();
-
     fn new(state: MoveStatus, detail: impl Into<String>) -> Self {
         Self { state: state.to_string(), detail: detail.into(), ..Self::default() }
     }

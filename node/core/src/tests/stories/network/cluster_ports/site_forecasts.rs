@@ -7,7 +7,7 @@ use dunlin_gossip::model::{ConstraintOp, Exposure, InterfaceAddress};
 use self::Place::{Nat, Rented};
 use super::routes::site;
 use super::*;
-use crate::query::ask::{Change, DataChange, Risk, Supposed};
+use crate::query::ask::{Change, DataAction, Risk, Supposed};
 use crate::tests::stories::copy_reports::{GROUP, arm, with_standby};
 use crate::view::headers::header_of;
 
@@ -161,7 +161,7 @@ fn offline_home_loses_its_visitors_and_keeps_its_private_applications() {
 fn unarmed_data_stays_at_an_offline_site() {
     let (view, [home, ..]) = copied_at([Nat(2), Nat(2), Rented]);
     let supposed = lose(&view, &format!("uplink={home}"));
-    assert_eq!(supposed.data[0].action, DataChange::CUT_OFF);
+    assert_eq!(supposed.data[0].action(), Some(DataAction::CutOff));
     assert_eq!(supposed.applications, []);
 }
 
