@@ -6,8 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
-    ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ReplicaKey, ServiceSpec, Volume,
-    Workload,
+    ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ReplicaKey, ServiceSpec, StackName,
+    Volume, VolumeName, Workload,
 };
 
 /// Returns the bind mounts, each with its [`normalize`]d host path. The cluster's Docker socket is none: every node
@@ -95,6 +95,15 @@ pub(crate) fn mounts_implicitly(spec: &ServiceSpec, owner: &DataOwner) -> bool {
                 && !is_provided(&spec.workload, target)
         }
         DataOwner::File { source, .. } => shipped_files(spec).any(|(path, _)| path == *source),
+    }
+}
+
+/// Returns the named volume or the host path that a service of this stack mounts.
+pub(crate) fn name_source(mount: &Mount, stack: &StackName) -> Option<VolumeName> {
+    match &mount.source {
+        MountSource::Host(host) => Some(VolumeName(normalize(&host.path))),
+        MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, stack)),
+        MountSource::Memory { .. } => None,
     }
 }
 

@@ -5,12 +5,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{
-    ContainerOption, DataOwner, Mount, MountSource, Peer, ServiceName, ServiceSpec, StackName, VolumeName,
-};
+use dunlin_gossip::model::{ContainerOption, DataOwner, Peer, ServiceName, ServiceSpec, StackName};
 
 use super::facts::Cluster;
-use crate::view::mounts::{is_within, mounts_implicitly, normalize};
+use crate::view::mounts::{is_within, mounts_implicitly, name_source, normalize};
 
 /// The mounts of a service's container, by [`normalize`]d target.
 #[derive(Debug, Default)]
@@ -66,7 +64,7 @@ impl Stack<'_> {
             layout.0.insert(normalize(target), Source { name: None, is_writable: true, is_implicit: false });
         }
         for mount in spec.workload.mounts() {
-            let name = self.name_of(mount);
+            let name = name_source(mount, self.name).map(|source| source.0);
             let is_implicit = spec
                 .workload
                 .shipments()
@@ -88,15 +86,6 @@ impl Stack<'_> {
             }
         }
         layout
-    }
-
-    /// The named volume or the host path of a mount.
-    fn name_of(&self, mount: &Mount) -> Option<String> {
-        match &mount.source {
-            MountSource::Host(host) => Some(normalize(&host.path)),
-            MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, self.name).0),
-            MountSource::Memory { .. } => None,
-        }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::data::moves::obstacle::find_obstacle;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::live_headers;
+use crate::view::headers::{live_headers, zone_of};
 use crate::view::moves::{Stage, is_restore};
 use crate::view::processors::compare_processors;
 
@@ -438,11 +438,12 @@ impl Feed {
                 && ![Some(me), current].contains(&Some(*node))
                 && !view.awaits_release(*node, tick.plan.members.keys())
         };
-        let zone = find_zone_label(view, me);
+        // A site does not stand in for the label, because a home with a second host prefers its own site.
+        let zone = zone_of(view, me);
         let mut ranked: Vec<NodeId> = live_headers(view).filter(is_eligible).map(|(node, _)| node).collect();
         ranked.sort_by_cached_key(|node| {
             let has_other_processor = compare_processors(view, me, *node).is_some();
-            let shares_zone = find_zone_label(view, *node) == zone;
+            let shares_zone = zone_of(view, *node) == zone;
             (has_other_processor, shares_zone, scope.rank_site(view, me, *node), mix(tick.plan.id.0, hash64(&node.0)))
         });
         ranked
@@ -566,10 +567,4 @@ impl Feed {
             "the other nodes are drained, or have no container engine".to_string()
         }
     }
-}
-
-/// The label `zone` that an agent or an operator has set. A node's site does not stand in for it, because a home with a
-/// second host prefers its own site.
-fn find_zone_label(view: &View, node: NodeId) -> Option<&str> {
-    view.nodes().get(&node)?.header.as_ref()?.labels.get("zone").map(|zone| zone.as_str())
 }

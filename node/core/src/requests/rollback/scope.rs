@@ -3,21 +3,13 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{Mount, MountSource, ServiceKey, ServiceSpec, StackName, UpdateId, VolumeName};
+use dunlin_gossip::model::{ServiceKey, ServiceSpec, StackName, UpdateId, VolumeName};
 
 use crate::contract::StackRejection;
 use crate::data::updates::{list_services, version_of};
 use crate::view::View;
-use crate::view::mounts::normalize;
+use crate::view::mounts::name_source;
 use crate::view::moves::are_nested;
-
-fn name_source(mount: &Mount, stack: &StackName) -> Option<VolumeName> {
-    match &mount.source {
-        MountSource::Host(host) => Some(VolumeName(normalize(&host.path))),
-        MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, stack)),
-        MountSource::Memory { .. } => None,
-    }
-}
 
 /// The volumes and paths through which a service can write to a root.
 fn list_written(view: &View, key: &ServiceKey, spec: &ServiceSpec, root: &VolumeName) -> Vec<VolumeName> {
