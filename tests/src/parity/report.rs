@@ -168,7 +168,8 @@ const FIGURES: [Figure; 14] = [
     },
 ];
 
-fn median(mut list: Vec<u64>) -> u64 {
+/// The median, or 0 if the list is empty.
+pub(super) fn median(mut list: Vec<u64>) -> u64 {
     list.sort_unstable();
     list.get(list.len() / 2).copied().unwrap_or(0)
 }

@@ -7,6 +7,7 @@ use dunlin_sim::cli::{Outcome, RunOptions, run_scenario};
 use dunlin_sim::scenario::{Scenario, Start};
 
 use super::clock::RealRun;
+use super::report::median;
 
 /// How long the real and the simulated cluster keep running after the last step, in nanoseconds. This replaces the
 /// file's settling time, which is sized for the worst seed of a sweep.
@@ -22,12 +23,6 @@ pub fn common_scenario(mut scenario: Scenario) -> Scenario {
     scenario.end = scenario.end.min(scenario.quiet_from() + TAIL);
     scenario.settle = scenario.settle.min(scenario.end - scenario.quiet_from());
     scenario
-}
-
-/// The median, or 0 if the list is empty.
-fn median(mut list: Vec<u64>) -> u64 {
-    list.sort_unstable();
-    list.get(list.len() / 2).copied().unwrap_or(0)
 }
 
 /// The median times of real workloads over all runs, in milliseconds: command to running, and running to ready.

@@ -8,17 +8,11 @@ use dunlin_gossip::model::NodeName;
 use dunlin_names::{Instance, NameChange, ServiceInfo, reverse};
 use tokio::net::UdpSocket;
 
+use crate::tests::network::answers;
 use crate::tests::wire::*;
 
 const PTR: u16 = 12;
 const HTTPS: u16 = 65;
-
-/// The data of the answer records, sorted.
-fn data(reply: &Reply) -> Vec<String> {
-    let mut texts: Vec<String> = reply.message.answers.iter().map(|record| record.data.to_string()).collect();
-    texts.sort();
-    texts
-}
 
 #[tokio::test]
 async fn dual_stack_names_resolve_over_ipv4_and_ipv6() {
@@ -52,27 +46,31 @@ async fn dual_stack_names_resolve_over_ipv4_and_ipv6() {
         let ask = async |name: &str, kind| {
             let query = Query::of(name, kind);
             let reply = exchange(&socket, at, &query.bytes()).await;
-            assert_eq!(data(&tcp(at, &query).await), data(&reply), "{name} {kind}");
+            assert_eq!(answers(&tcp(at, &query).await), answers(&reply), "{name} {kind}");
             reply
         };
-        assert_eq!(data(&ask(WEB, A).await), ["10.0.0.1"]);
-        assert_eq!(data(&ask(WEB, AAAA).await), ["fd00::1", "fd00::2"]);
-        assert_eq!(data(&ask("2.web.shop.dunlin.internal", A).await), [""; 0]);
-        assert_eq!(data(&ask("n1.node.dunlin.internal", A).await), ["10.0.0.1"]);
-        assert_eq!(data(&ask("n1.node.dunlin.internal", AAAA).await), ["fd00::1"]);
+        assert_eq!(answers(&ask(WEB, A).await), ["10.0.0.1"]);
+        assert_eq!(answers(&ask(WEB, AAAA).await), ["fd00::1", "fd00::2"]);
+        assert_eq!(answers(&ask("2.web.shop.dunlin.internal", A).await), [""; 0]);
+        assert_eq!(answers(&ask("n1.node.dunlin.internal", A).await), ["10.0.0.1"]);
+        assert_eq!(answers(&ask("n1.node.dunlin.internal", AAAA).await), ["fd00::1"]);
         for address in [v4, v6] {
-            assert_eq!(data(&ask(&reverse(address).to_string(), PTR).await), ["n1.node.dunlin.internal."], "{address}");
+            assert_eq!(
+                answers(&ask(&reverse(address).to_string(), PTR).await),
+                ["n1.node.dunlin.internal."],
+                "{address}"
+            );
         }
         let srv = ask("1.web.shop.dunlin.internal", SRV).await;
         assert_eq!(
-            (srv.shape(), data(&srv)),
+            (srv.shape(), answers(&srv)),
             ((0, [1, 0, 2]), vec!["0 1 8001 1.web.shop.n1.node.dunlin.internal.".into()])
         );
         let https = ask(WEB, HTTPS).await;
         assert_eq!(
-            data(&https),
+            answers(&https),
             ["1 1.web.shop.n1.node.dunlin.internal. port=8001 ipv4hint=10.0.0.1, ipv6hint=fd00::1,"]
         );
-        assert_eq!(data(&ask(&format!("_80._https.{WEB}"), HTTPS).await), data(&https));
+        assert_eq!(answers(&ask(&format!("_80._https.{WEB}"), HTTPS).await), answers(&https));
     }
 }

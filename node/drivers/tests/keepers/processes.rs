@@ -26,6 +26,7 @@ use dunlin_test_host::wait::{until_async, until_true};
 use tokio::sync::mpsc;
 
 use crate::block_on;
+use crate::host::collect;
 
 /// A timeout far above what any working step needs.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -192,12 +193,7 @@ impl Host {
     }
 
     async fn log(&self, tail: Option<usize>) -> String {
-        let mut from = self.drivers.logs(alloc(), LogQuery { tail, ..LogQuery::default() });
-        let mut text = Vec::new();
-        while let Some(piece) = tokio::time::timeout(TIMEOUT, from.recv()).await.unwrap() {
-            text.extend_from_slice(&piece);
-        }
-        String::from_utf8(text).unwrap()
+        collect(self.drivers.logs(alloc(), LogQuery { tail, ..LogQuery::default() })).await
     }
 
     async fn wait_for_log(&self, text: &str) {

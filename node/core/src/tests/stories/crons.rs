@@ -45,7 +45,7 @@ fn active_runs(cluster: &Cluster) -> Vec<(u64, usize)> {
 }
 
 /// Makes every running workload exit.
-fn exit_all(cluster: &mut Cluster, exit: Exit) {
+pub(super) fn exit_all(cluster: &mut Cluster, exit: Exit) {
     for n in 0..cluster.hosts.len() {
         let all: Vec<_> = cluster.hosts[n].running.keys().copied().collect();
         for alloc in all {

@@ -1,14 +1,15 @@
 //! Dependencies between services: they order the first start, and a condition that was met once never blocks again.
 
 use dunlin_gossip::model::{
-    Dependency, HealthCheck, Job, Mode, Probe, Resources, RestartCondition, RolloutPolicy, Service, ServiceName,
-    ServiceSpec, StartCondition, UpdatePolicy,
+    Dependency, Job, Mode, Resources, RestartCondition, RolloutPolicy, Service, ServiceName, ServiceSpec,
+    StartCondition, UpdatePolicy,
 };
 use dunlin_gossip::time::Duration;
 
 use crate::contract::{Ack, Exit, OrderEdit, RejectionKind, Request, RolloutOrder, StackRollback, StartSpec};
 use crate::query::{self, ask};
 use crate::tests::stories::cluster::{Cluster, Host, key, service};
+use crate::tests::stories::rollouts::slow_start_check;
 use crate::tests::stories::{order, refused, written};
 
 const FAILED: &str = "waits for migrate to finish, which has failed: deploy again to retry it";
@@ -27,13 +28,7 @@ fn with_deps(mut service: Service, version: &str, after: &[(&str, StartCondition
 /// Returns a database whose health check has a long start period.
 pub(super) fn db() -> Service {
     let mut db = service(1);
-    db.spec.health = Some(HealthCheck {
-        probe: Probe::Tcp { port: "http".to_string() },
-        interval: Duration::from_secs(1),
-        timeout: Duration::from_secs(1),
-        retries: 3,
-        start_period: Duration::from_secs(200),
-    });
+    db.spec.health = Some(slow_start_check());
     db
 }
 

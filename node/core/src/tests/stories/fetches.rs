@@ -11,7 +11,7 @@ use super::cluster::{Cluster, service};
 use crate::contract::{DriverEvent, Input};
 use crate::query::{self, RolloutRow, ask};
 
-fn web(replicas: u32, image: &str) -> Service {
+pub(super) fn web(replicas: u32, image: &str) -> Service {
     let image =
         Image { image: image.to_string(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
     let mut service = service(replicas);

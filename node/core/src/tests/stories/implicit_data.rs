@@ -13,7 +13,7 @@ use crate::{Node, query};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE: &str = "/edge/acme.json";
 
-fn with_engines(nodes: usize) -> Cluster {
+pub(super) fn with_engines(nodes: usize) -> Cluster {
     Cluster::prepared(nodes, |_, host| host.header.drivers.push(DriverKind::Docker))
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use dunlin_gossip::model::{Constraint, ConstraintOp, HealthCheck, Probe, Taint, Toleration};
+use dunlin_gossip::model::{Constraint, ConstraintOp, Taint, Toleration};
 
 use super::cluster::{Cluster, id, service};
+use super::workloads::checked;
 use super::{order, written};
 use crate::contract::{Ack, OrderEdit, Request};
 
@@ -73,15 +74,7 @@ fn simultaneous_orders_to_one_agent_all_apply() {
 #[test]
 fn clock_jump_past_drain_deadline_takes_effect_at_next_health_check() {
     let mut cluster = Cluster::new(1);
-    let mut checked = service(1);
-    checked.spec.health = Some(HealthCheck {
-        probe: Probe::Tcp { port: "http".to_string() },
-        interval: Duration::from_secs(1),
-        timeout: Duration::from_secs(1),
-        retries: 2,
-        start_period: Duration::ZERO,
-    });
-    cluster.deploy(0, &[("web", checked)]);
+    cluster.deploy(0, &[("web", checked(service(1)))]);
     cluster.until("it is healthy", 3, |f| f.is_up("web", 1));
     order(&mut cluster, 0, OrderEdit::Drain { deadline: Some(Duration::from_secs(3_600)) });
     cluster.run(Duration::from_secs(20));

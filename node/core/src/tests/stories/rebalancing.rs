@@ -1,11 +1,12 @@
 //! Rebalancing: a node that joins or returns takes its share of the replicas, even across agent restarts, and every
 //! node can explain the moves.
 
-use dunlin_gossip::model::{HealthCheck, Probe, Service};
+use dunlin_gossip::model::Service;
 use dunlin_gossip::time::Duration;
 
 use crate::query::ask;
 use crate::tests::stories::cluster::{Cluster, service};
+use crate::tests::stories::rollouts::slow_start_check;
 
 /// Counts the replicas on a host.
 fn on(cluster: &Cluster, host: usize) -> usize {
@@ -53,13 +54,7 @@ fn rebalancing_resumes_after_agent_restart_and_stops_at_fair_share() {
 #[test]
 fn move_in_progress_completes_after_agent_restart() {
     let mut checked = service(12);
-    checked.spec.health = Some(HealthCheck {
-        probe: Probe::Tcp { port: "http".to_string() },
-        interval: Duration::from_secs(1),
-        timeout: Duration::from_secs(1),
-        retries: 3,
-        start_period: Duration::from_secs(200),
-    });
+    checked.spec.health = Some(slow_start_check());
     let mut cluster = with_one_down(checked);
     cluster.hosts[2].unhealthy = true;
     cluster.boot(2);

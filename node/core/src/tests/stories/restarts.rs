@@ -9,6 +9,7 @@ use dunlin_gossip::model::{
 };
 
 use super::cluster::{Cluster, key, service, stack};
+use super::crons::exit_all;
 use super::{refused, written};
 use crate::contract::{Ack, Exit, RejectionKind, Reply, Request, RolloutOrder};
 use crate::jobs::cron::parse;
@@ -236,16 +237,6 @@ fn work(mode: Mode) -> Service {
     service
 }
 
-/// Makes every running workload exit with code 0.
-fn finish(cluster: &mut Cluster) {
-    for n in 0..cluster.hosts.len() {
-        let all: Vec<_> = cluster.hosts[n].running.keys().copied().collect();
-        for alloc in all {
-            cluster.exit(n, alloc, Exit::Code(0));
-        }
-    }
-}
-
 #[test]
 fn restart_reruns_job_and_is_refused_for_cron() {
     let mut cluster = Cluster::new(2);
@@ -253,11 +244,11 @@ fn restart_reruns_job_and_is_refused_for_cron() {
     let state = |f: &Cluster| query::services(f.hosts[0].node.as_ref().expect("it is up"))[0].state.clone();
     cluster.deploy(0, &[("sum", job())]);
     cluster.until("both slots are running", 5, |f| starts(f) == 2);
-    finish(&mut cluster);
+    exit_all(&mut cluster, Exit::Code(0));
     cluster.until("it is complete", 5, |f| state(f) == "complete");
     written(&restart(&mut cluster, 1, "sum"));
     cluster.until("both slots are running again", 10, |f| starts(f) == 4);
-    finish(&mut cluster);
+    exit_all(&mut cluster, Exit::Code(0));
     cluster.until("it is complete again", 5, |f| state(f) == "complete");
     written(&cluster.deploy(1, &[("sum", job())]));
     cluster.run(Duration::from_secs(10));

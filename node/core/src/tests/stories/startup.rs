@@ -1,28 +1,18 @@
 //! Containers as real images start: with a slow pull, with a health check of their own, and on empty data.
 
 use dunlin_gossip::model::{
-    AllocId, ContainerOption, Dependency, DriverKind, FailureAction, Image, ImagePull, PullStage, RolloutPolicy,
-    Service, ServiceName, StartCondition, UpdatePolicy, Workload,
+    AllocId, ContainerOption, Dependency, FailureAction, ImagePull, PullStage, RolloutPolicy, Service, ServiceName,
+    StartCondition, UpdatePolicy, Workload,
 };
 
+use super::fetches::web as container;
+use super::implicit_data::with_engines;
 use super::*;
 use crate::contract::{ContainerFacts, DriverEvent, ImageCheck};
 use crate::query::{self, AllocationRow};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-
-fn with_engines(nodes: usize) -> Cluster {
-    Cluster::prepared(nodes, |_, host| host.header.drivers.push(DriverKind::Docker))
-}
-
-fn container(replicas: u32, image: &str) -> Service {
-    let image = Image { image: image.into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
-    let mut service = service(replicas);
-    service.spec.ports[0].target = Some(80);
-    service.spec.workload = Workload::Docker(image);
-    service
-}
 
 fn check() -> HealthCheck {
     let probe = Probe::Command(vec!["check".into()]);

@@ -5,7 +5,7 @@ use dunlin_gossip::model::{DriverKind, Image, Job, Prefer, Service, Workload};
 use super::*;
 use crate::contract::DriverEvent;
 
-fn checked(mut service: Service) -> Service {
+pub(super) fn checked(mut service: Service) -> Service {
     service.spec.health = Some(HealthCheck {
         probe: Probe::Tcp { port: "http".to_string() },
         interval: Duration::from_secs(1),
@@ -173,15 +173,7 @@ fn late_health_check_does_not_make_stopping_replica_ready() {
 #[test]
 fn unhealthy_replica_leaves_dns_and_is_restarted_later() {
     let mut cluster = Cluster::new(2);
-    let mut checked = service(2);
-    checked.spec.health = Some(HealthCheck {
-        probe: Probe::Tcp { port: "http".to_string() },
-        interval: Duration::from_secs(1),
-        timeout: Duration::from_secs(1),
-        retries: 2,
-        start_period: Duration::ZERO,
-    });
-    cluster.deploy(0, &[("web", checked)]);
+    cluster.deploy(0, &[("web", checked(service(2)))]);
     cluster.until("both are healthy", 3, |f| f.is_up("web", 2));
     assert!(cluster.ps(0).iter().all(|r| r.phase == "healthy"));
     let starts: usize = cluster.hosts.iter().map(|h| h.starts.len()).sum();
@@ -201,16 +193,9 @@ fn unhealthy_replica_leaves_dns_and_is_restarted_later() {
 #[test]
 fn unhealthy_replica_that_exits_with_code_0_is_restarted() {
     let mut cluster = Cluster::new(1);
-    let mut checked = service(1);
-    checked.spec.restart.condition = RestartCondition::OnFailure;
-    checked.spec.health = Some(HealthCheck {
-        probe: Probe::Tcp { port: "http".to_string() },
-        interval: Duration::from_secs(1),
-        timeout: Duration::from_secs(1),
-        retries: 2,
-        start_period: Duration::ZERO,
-    });
-    cluster.deploy(0, &[("web", checked)]);
+    let mut web = checked(service(1));
+    web.spec.restart.condition = RestartCondition::OnFailure;
+    cluster.deploy(0, &[("web", web)]);
     cluster.until("it is healthy", 3, |f| f.is_up("web", 1));
     cluster.hosts[0].unhealthy = true;
     cluster.hosts[0].ignores_stops = true;

@@ -87,7 +87,7 @@ fn evict_to(cluster: &mut Cluster, n: usize) {
     wait_for_web_on(cluster, n);
 }
 
-fn public_web() -> Service {
+pub(super) fn public_web() -> Service {
     let mut service = web(1);
     service.spec.cluster_ports[0].scope = PublishScope::Public;
     service

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dunlin_gossip::model::{ConstraintOp, Exposure, InterfaceAddress};
 
 use self::Place::{Nat, Rented};
+use super::public::public_web;
 use super::routes::site;
 use super::*;
 use crate::query::ask::{Change, DataAction, Risk, Supposed};
@@ -75,12 +76,6 @@ fn lose(view: &View, which: &str) -> Supposed {
 
 fn list_risks(view: &View, which: &str) -> Vec<Risk> {
     lose(view, which).applications.into_iter().flat_map(|application| application.risks).collect()
-}
-
-fn public_web() -> Service {
-    let mut service = web(1);
-    service.spec.cluster_ports[0].scope = PublishScope::Public;
-    service
 }
 
 #[test]
