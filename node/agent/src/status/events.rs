@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dunlin_api::EventRow;
-use dunlin_core::contract::{AllocationEvent, DesiredEvent, Event, EventReason};
+use dunlin_core::contract::{AllocationEvent, DesiredEvent, Event, EventReason, NodeEvent};
 use dunlin_gossip::contract::{MemberReason, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use tokio::sync::broadcast;
@@ -94,12 +94,14 @@ fn is_hearsay(event: &Event, me: NodeId) -> bool {
     let is_exec = matches!(event.reason, EventReason::Allocation(AllocationEvent::Exec { .. }));
     // A drain or a cordon is an operator's command, so their number does not grow with the cluster.
     let is_order = matches!(event.reason, EventReason::Desired(DesiredEvent::OrdersChanged { .. }));
-    !is_exec && !is_order && event.node.is_some_and(|node| node != me)
+    // The refused node cannot say why it is cut off.
+    let is_refusal = matches!(event.reason, EventReason::Node(NodeEvent::TooOld { .. }));
+    !is_exec && !is_order && !is_refusal && event.node.is_some_and(|node| node != me)
 }
 
 #[cfg(test)]
 mod tests {
-    use dunlin_core::contract::{MemberEvent, NodeEvent};
+    use dunlin_core::contract::MemberEvent;
     use dunlin_gossip::contract::MemberState;
 
     use super::*;
