@@ -16,6 +16,8 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
+use crate::failure::Failure;
+
 const EXPECTED_DURATION: &str = "expected a number of seconds, or a duration such as 5m";
 const EXPECTED_TIME: &str = "expected a time such as 2h, 14:30, '2026-03-01 14:30' or 2026-03-01T14:30:00Z";
 
@@ -106,21 +108,52 @@ fn read_log_time(text: &str, now: Timestamp, zone: Offset) -> Option<i128> {
     }
 }
 
-/// The value of `--at`, in milliseconds since 1970.
-#[derive(Clone, Copy, Debug)]
+/// The value of `--at`.
+#[derive(Clone, Debug)]
 pub(crate) struct RestoreTime {
-    /// The time that counts. A text without an offset is in UTC.
-    pub(crate) ms: u64,
-    /// The time that the text would mean in the local zone.
-    pub(crate) local_ms: u64,
+    text: String,
+    /// When the command began. An age counts from then.
+    now: Timestamp,
 }
 
 pub(crate) fn parse_restore_time(text: &str) -> Result<RestoreTime, &'static str> {
-    let text = text.trim();
-    let now = read_clock();
-    let ms = read_restore_time(text, now, Offset::UTC).ok_or(EXPECTED_TIME)?;
-    let local_ms = read_restore_time(text, now, find_local_offset(to_timestamp(ms))).unwrap_or(ms);
-    Ok(RestoreTime { ms, local_ms })
+    let time = RestoreTime { text: text.trim().to_owned(), now: read_clock() };
+    time.read_in(Offset::UTC).ok_or(EXPECTED_TIME)?;
+    Ok(time)
+}
+
+impl RestoreTime {
+    /// The time in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// It has no offset and the local zone is not UTC, or it is in the future. A guess could return the very data that
+    /// the user wants to be rid of.
+    pub(crate) fn resolve(&self) -> Result<u64, Failure> {
+        self.resolve_with(find_local_offset)
+    }
+
+    fn resolve_with(&self, find_offset: impl Fn(Timestamp) -> Offset) -> Result<u64, Failure> {
+        let read = |zone| self.read_in(zone).ok_or_else(|| Failure::usage(EXPECTED_TIME, ""));
+        let ms = read(Offset::UTC)?;
+        let at = to_timestamp(ms);
+        // Near a change of summer time, only a second look finds the offset of the local moment.
+        let zone = find_offset(to_timestamp(read(find_offset(at))?));
+        let local = to_timestamp(read(zone)?);
+        if local != at {
+            let what = format!("--at '{}' has no offset, and this machine's time zone is not UTC", self.text);
+            let remedy = format!("--at {:.0} for local time, or --at {at:.0}", local.display_with_offset(zone));
+            return Err(Failure::usage(what, remedy));
+        }
+        if at.as_second() > self.now.as_second() {
+            let what = format!("--at '{}' is in the future; it is {:.0} now", self.text, self.now);
+            return Err(Failure::usage(what, "correct the time, or write --at 0s for the newest state"));
+        }
+        Ok(ms)
+    }
+
+    fn read_in(&self, zone: Offset) -> Option<u64> {
+        read_restore_time(&self.text, self.now, zone)
+    }
 }
 
 /// Reads a time as milliseconds. A date or time of day stands for the end of its second, since listings omit fractions.

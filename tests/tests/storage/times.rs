@@ -7,8 +7,8 @@ use super::standby::{deploy_shop, read, write};
 use super::support::wait_for_writes;
 
 #[test]
-fn restore_warns_of_the_local_zone_and_asks_on_a_terminal() {
-    let test = "restore_warns_of_the_local_zone_and_asks_on_a_terminal";
+fn restore_refuses_an_unclear_time_and_asks_on_a_terminal() {
+    let test = "restore_refuses_an_unclear_time_and_asks_on_a_terminal";
     if !has_program("script") {
         return skip_test(test, "it needs script");
     }
@@ -27,12 +27,15 @@ fn restore_warns_of_the_local_zone_and_asks_on_a_terminal() {
     let run_in_oslo = |command: &str| host.sh(&format!("TZ=CET-1CEST,M3.5.0,M10.5.0/3 dunlin {command} 2>&1 || :"));
     for command in ["volume restore shop_data", "backup restore --volume shop_data"] {
         let summer = run_in_oslo(&format!("{command} --at '2020-07-01 14:30'"));
-        assert!(summer.contains("UTC: 2020-07-01T14:30:00Z = 2020-07-01 16:30:00 local time"), "{summer}");
+        assert!(summer.contains("error: --at '2020-07-01 14:30' has no offset"), "{summer}");
+        assert!(summer.contains("--at 2020-07-01T14:30:00+02:00 for local time"), "{summer}");
         let winter = run_in_oslo(&format!("{command} --at '2020-01-01 14:30'"));
-        assert!(winter.contains("write --at 2020-01-01T14:30:00+01:00"), "{winter}");
+        assert!(winter.contains("--at 2020-01-01T14:30:00+01:00 for local time"), "{winter}");
         for exact in ["9d", "2020-01-01T14:30:00+01:00"] {
-            assert!(!run_in_oslo(&format!("{command} --at {exact}")).contains("warning"), "{exact}");
+            assert!(!run_in_oslo(&format!("{command} --at {exact}")).contains("offset"), "{exact}");
         }
+        let future = run_in_oslo(&format!("{command} --at 2200-01-01T00:00Z"));
+        assert!(future.contains("is in the future"), "{future}");
     }
 
     let restore = format!("dunlin volume restore shop_data --point {}", saved["points"][0]["id"]);

@@ -147,7 +147,9 @@ pub(crate) struct BackupRestore {
     /// A cluster that has its own backups at the target takes another cluster's only by this id.
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
-    /// Take the newest backup up to this time: 3d, 14:30 or '2026-03-01 14:30' (UTC)
+    /// Take the newest backup up to this time: an age such as 3d, a time of day, or a date with a time
+    ///
+    /// Unless this machine's time zone is UTC, a time needs an offset, as in 14:30+01:00 or 13:30Z.
     #[arg(long, value_name = "TIME", value_parser = parse_restore_time, conflicts_with = "backup")]
     pub(crate) at: Option<RestoreTime>,
     /// Let a node stand for an old one [default: the node with its name, or else the emptiest]

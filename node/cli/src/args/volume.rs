@@ -62,7 +62,7 @@ pub(crate) enum Volume {
     /// Without --to, the services stop, the present data is saved as a point, and all data in the chosen point is
     /// restored.
     #[command(after_help = "Examples:\n  dunlin volume restore shop_data --at 2h\n  \
-                            dunlin volume restore shop_data --at '2026-03-01 14:30' --to /tmp/old")]
+                            dunlin volume restore shop_data --at '2026-03-01 14:30+01:00' --to /tmp/old")]
     Restore(VolumeRestore),
     /// Set the node that holds the data of a volume or directory
     ///
@@ -210,7 +210,7 @@ pub(crate) struct VolumeRestore {
     pub(crate) name: String,
     /// Take the newest point from this time or before: an age such as 2h, a time of day, or a date with a time
     ///
-    /// A time without an offset is in UTC. Write a local time as 14:30+01:00.
+    /// Unless this machine's time zone is UTC, a time needs an offset, as in 14:30+01:00 or 13:30Z.
     #[arg(long, value_name = "TIME", value_parser = parse_restore_time)]
     pub(crate) at: Option<RestoreTime>,
     /// Take this point of `dunlin volume history`

@@ -43,16 +43,6 @@ pub(super) fn format_both_times(ms: u64) -> String {
     format!("{} = {} local time", format_time(ms), local.to_datetime(at).strftime("%F %T"))
 }
 
-/// Returns the time of `--at`. Warns if it would be another moment in the local zone, which `logs --since` uses.
-pub(super) fn resolve_at(at: RestoreTime) -> u64 {
-    if at.local_ms != at.ms {
-        let local = find_local_offset(to_timestamp(at.ms));
-        eprintln!("warning: --at is read as UTC: {}", format_both_times(at.ms));
-        eprintln!("  if you mean local time, write --at {:.0}", to_timestamp(at.local_ms).display_with_offset(local));
-    }
-    at.ms
-}
-
 /// Makes the value of `--to` absolute.
 pub(super) fn parse_folder(path: &str) -> String {
     parse_name(&if path.starts_with('/') { path.to_owned() } else { format!("./{path}") }).0
@@ -196,7 +186,7 @@ fn choose_point(client: &Client, name: &VolumeName, args: &VolumeRestore) -> Res
     warn_of_silent(&history);
     let list = format!("`dunlin volume history {name}` lists them");
     let mut points = history.points.into_iter();
-    let Some(at) = args.at.map(resolve_at) else {
+    let Some(at) = args.at.as_ref().map(RestoreTime::resolve).transpose()? else {
         let start = args.point.as_deref().unwrap_or_default();
         return match points.filter(|point| !start.is_empty() && point.id.starts_with(start)).collect::<Vec<_>>()[..] {
             [ref point] => Ok(point.clone()),

@@ -68,6 +68,37 @@ fn restore_time_is_read_as_an_age_a_time_of_day_or_a_date() {
     }
 }
 
+/// Resolves `--at` at 09:00 UTC on 2 March 2026, in a zone that is so many hours ahead. An error is its message.
+fn resolve(text: &str, hours: i8) -> Result<String, String> {
+    let time = RestoreTime { text: text.to_owned(), now: "2026-03-02T09:00:00Z".parse().unwrap() };
+    let resolved = time.resolve_with(|_| Offset::constant(hours));
+    resolved.map(|ms| format!("{:.0}", to_timestamp(ms))).map_err(|failure| failure.message().to_owned())
+}
+
+#[test]
+fn restore_time_without_an_offset_is_refused_outside_utc() {
+    for text in ["08:30", "2026-03-01", "2026-03-01 14:30", "2026-03-02 09:30"] {
+        for hours in [1, -5] {
+            assert!(resolve(text, hours).unwrap_err().contains("has no offset"), "{text} at {hours}");
+        }
+    }
+    assert_eq!(resolve("08:30", 0).unwrap(), "2026-03-02T08:30:00Z");
+}
+
+#[test]
+fn restore_time_with_an_offset_or_as_an_age_is_taken_in_any_zone() {
+    for text in ["30m", "08:30Z", "09:30+01:00", "2026-03-02 03:30-05:00"] {
+        assert_eq!(resolve(text, 1).unwrap(), "2026-03-02T08:30:00Z", "{text}");
+    }
+}
+
+#[test]
+fn restore_time_is_refused_from_the_next_second_on() {
+    assert!(resolve("2026-03-02T09:00:00Z", 1).is_ok());
+    assert!(resolve("2026-03-02T09:00:01Z", 1).unwrap_err().contains("in the future"));
+    assert!(resolve("2026-03-03", 0).unwrap_err().contains("in the future"));
+}
+
 #[test]
 fn timeout_is_a_number_or_a_duration_within_its_range() {
     let parse = parse_seconds(1..=3_600);

@@ -11,16 +11,17 @@ use super::progress::{POLL, with_traffic};
 use super::{LONG_TIMEOUT, SHORT_TIMEOUT, locate, remark};
 use crate::client::Client;
 use crate::command::volume::parse_name;
-use crate::command::volume_history::{format_both_times, parse_folder, resolve_at};
+use crate::command::volume_history::{format_both_times, parse_folder};
 use crate::command::{CommandResult, input, volume_move};
 use crate::failure::{Failure, Kind};
 use crate::render::table::cell;
+use crate::times::RestoreTime;
 use crate::{args, render};
 
 pub(super) fn run(client: &Client, args: &args::BackupRestore) -> CommandResult {
     let body = RestoreBackupBody {
         backup: args.backup.clone(),
-        until_ms: args.at.map(resolve_at),
+        until_ms: args.at.as_ref().map(RestoreTime::resolve).transpose()?,
         stack: args.stack.clone(),
         volume: args.volume.as_deref().map(|name| parse_name(name).0),
         with_group: args.with_group,
