@@ -122,6 +122,8 @@ async function confirmRollback(stack, update) {
   const lines = [
     `It returns to before ${update} (${preview.update.summary}).`,
     ...Object.entries(preview.images).map(([service, image]) => `${service} runs ${image} again.`),
+    ...(preview.changed ?? []).map(({ service, fields }) => `${service} changes ${fields.join(', ')}.`),
+    ...(preview.notes ?? []).map((note) => `${note}.`),
     ...preview.stopped.map((service) => `${service} is stopped.`),
     ...Object.entries(preview.data).map(([volume, at]) => `${volume} drops ${duration(now() - at)} of writes.`),
     ...preview.other_stacks.map((other) => `Stack ${other} shares some data, so it restarts too.`),

@@ -153,3 +153,48 @@ fn value_in_the_cluster_stays_unless_an_option_says_otherwise() {
     assert!(bob.run(node, 2, "secret rm db").1.contains("dunlin secret rm --cluster db"));
     assert_eq!(ann.deploy(node), old);
 }
+
+/// Deploys a version of `db` with a config of its own, and returns the revision.
+fn release(laptop: &Laptop, node: &Node, version: u32, secrets: &str) -> String {
+    let keys = format!("image: 'i:{version}', pull_policy: never, deploy: {{replicas: 0}}, secrets: {secrets}");
+    let compose = format!(
+        "name: shop
+services: {{db: {{{keys}, configs: [c]}}}}
+secrets: {{db: {{external: true}}}}
+configs: {{c: {{content: v{version}}}}}"
+    );
+    std::fs::write(laptop.0.path().join("compose.yaml"), compose).expect("a file");
+    laptop.deploy(node).as_str().expect("a revision").to_owned()
+}
+
+#[test]
+fn rollback_names_its_changes_and_keeps_a_replaced_secret() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    let ann = Laptop::new();
+    let read_revision = || ann.json(node, "services")[0]["revision"].as_str().expect("a revision").to_owned();
+    ann.run(node, 0, "secret create --cluster db old");
+    let first = release(&ann, node, 1, "[db]");
+    let second = release(&ann, node, 2, "[db]");
+    ann.run(node, 0, "secret create --cluster --replace db new");
+    release(&ann, node, 2, "[db]");
+
+    assert!(ann.run(node, 2, "rollback shop/db").1.contains("differs only in external secrets"));
+    assert!(ann.run(node, 2, "rollback shop").1.contains("keeps the present value of the secret db"));
+
+    let (_, printed) = ann.run(node, 0, &format!("rollback shop/db --to {first}"));
+    assert!(printed.contains("changed shop/db: configs/c, image (was"), "{printed}");
+    assert!(printed.contains("shop/db keeps the present value of the secret db"), "{printed}");
+    let first_with_new = read_revision();
+    ann.run(node, 0, &format!("rollback shop/db --to {second}"));
+    assert_eq!(read_revision(), release(&ann, node, 2, "[db]"), "a rollback from a rollback keeps the value too");
+
+    let updates = ann.json(node, "rollback shop --list");
+    let (_, printed) = ann.run(node, 0, &format!("rollback shop --to {}", updates[0]["id"].as_str().expect("an id")));
+    assert!(printed.contains("shop/db changes configs/c, image"), "{printed}");
+    assert_eq!(read_revision(), first_with_new);
+    assert_eq!(release(&ann, node, 1, "[db]"), first_with_new, "the old file gives the same revision");
+
+    release(&ann, node, 3, "[]");
+    assert!(ann.run(node, 0, "rollback shop/db").1.contains("warning: shop/db mounts the secret db again"));
+}

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::route::routes;
-use crate::{WrittenBody, default_timeout_ms};
+use crate::{ChangedService, WrittenBody, default_timeout_ms};
 
 routes! {
     /// The last updates of a stack, oldest first
@@ -58,6 +58,12 @@ pub struct RollbackPreview {
     pub update: UpdateRow,
     /// The services that get another version or start again, each with its image.
     pub images: BTreeMap<String, String>,
+    /// The services whose definitions change.
+    #[serde(default)]
+    pub changed: Vec<ChangedService>,
+    /// The external secrets that keep their present values, as text for people.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// The services that are stopped afterwards.
     pub stopped: Vec<String>,
     /// The volumes and folders that go back, each with the time of its point (milliseconds since 1970).

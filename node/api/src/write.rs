@@ -19,13 +19,13 @@ pub struct WrittenBody {
     /// The revision of each service that it wrote, by `stack/service`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub revisions: BTreeMap<String, String>,
-    /// What a deploy does with the data of its services.
+    /// What a deploy does with the data of its services, and which secrets the rollback of a service keeps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The services of a deploy whose image no node had yet. `GET /v1/unnamed-volumes` has their notes once they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_images: Vec<String>,
-    /// The existing services whose definitions a deploy has changed.
+    /// The existing services whose definitions a deploy or the rollback of a service has changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<crate::ChangedService>,
 }

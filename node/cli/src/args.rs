@@ -304,8 +304,8 @@ pub(crate) enum Command {
     Rollout(Rollout),
     /// Undo the update of a stack or service, with its data if you ask
     ///
-    /// The number of replicas stays, within the range of `autoscale`. Revisions that differ only by a restart count as
-    /// one.
+    /// Prints what changes. External secrets keep their present values. The number of replicas stays, within the range
+    /// of `autoscale`. Revisions that differ only by a restart count as one.
     #[command(after_help = "Examples:\n  dunlin rollback shop --with-data\n  dunlin rollback shop/web --to 5f2a91c0")]
     Rollback(Rollback),
     /// Stop and remove a stack or a service

@@ -1,6 +1,7 @@
 //! Records who deployed each revision of a service.
 //!
-//! No decision depends on a [`Provenance`]. A revision has none if an earlier release deployed it.
+//! A rollback learns from a [`Provenance`] which secrets are external. No other decision depends on one. A revision has
+//! none if an earlier release deployed it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -76,7 +77,7 @@ pub fn stated_levels(view: &View, stack: &StackName) -> BTreeMap<VolumeName, Pro
 }
 
 /// Adds to a batch the provenance of the revisions that it writes, and deletes that of the revisions that are gone.
-/// Only a deploy has `externals`. A full batch gets no provenance.
+/// Only a deploy has `externals`. A full batch gets no provenance, and one that the batch has already stays.
 pub(crate) fn record(
     cluster: Snapshot<'_>,
     written: &BTreeMap<ServiceKey, RevisionId>,
@@ -89,7 +90,8 @@ pub(crate) fn record(
         let payload = codec::encode(&next_provenance(cluster, key, *id, externals, batch)?);
         (payload.len() <= MAX_SPEC).then(|| (RecordId::provenance(key, *id), Some(payload)))
     };
-    let new: Batch = written.iter().filter_map(write).take(room).collect();
+    let is_missing = |(register, _): &(RecordId, Option<Vec<u8>>)| batch.iter().all(|(id, _)| id != register);
+    let new: Batch = written.iter().filter_map(write).filter(is_missing).take(room).collect();
     batch.extend(new);
     batch.extend(outdated.into_iter().map(|id| (id, None)));
 }

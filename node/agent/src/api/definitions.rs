@@ -16,6 +16,7 @@ use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_core::requests::access::check_stack;
 use dunlin_core::requests::revisions;
+use dunlin_core::requests::rollback::Reversal;
 use dunlin_core::view::View;
 use dunlin_gossip::model::{
     Content, EntryKind, FileBytes, FileTree, Grant, RolloutPolicy, Service, ServiceKey, ServiceName, StackName,
@@ -184,6 +185,20 @@ pub(super) async fn find_changed(
         }
     }
     Ok(changed)
+}
+
+/// The change that a rollback makes to the definition of a service, if any.
+pub(super) fn describe_reversal(node: &Node, reversal: &Reversal) -> Option<ChangedService> {
+    let current = revisions::current(node, &reversal.key)?;
+    // A rollback keeps the number of replicas, and the time of an earlier restart is no change.
+    let mut service = Service { mode: current.service.mode, spec: reversal.spec.clone() };
+    service.spec.restarted_ms = current.service.spec.restarted_ms;
+    let fields = name_changes(&reversal.key, &current, &service, current.policy);
+    if fields.is_empty() {
+        return None;
+    }
+    let from = current.id.to_string();
+    Some(ChangedService { service: reversal.key.to_string(), fields, from, deployed: current.deployed })
 }
 
 /// Names the differences of a service from a revision. The list is never empty if the service has another revision.

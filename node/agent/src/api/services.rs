@@ -16,12 +16,14 @@ use dunlin_core::images::uploads::check_reference;
 use dunlin_core::jobs::one_off;
 use dunlin_core::query::{self, ask};
 use dunlin_core::requests::access::check_stack;
+use dunlin_core::requests::rollback::preview_undo;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{Purpose, ServiceKey, ServiceName};
 
 use super::answer::{self, Answer};
 use super::caller::Caller;
 use super::context::{Context, write_timeout};
+use super::definitions::describe_reversal;
 use super::lookup;
 use super::router::{self, ApiCall, Router};
 use crate::access::generate_bytes;
@@ -197,7 +199,21 @@ async fn order_rollout(mut call: ApiCall<OrderRollout>) -> Result<WrittenBody, R
             RolloutOrder::Undo { to: Some(revision) }
         }
     };
-    call.submit(Request::Rollout { service, order, ack, timeout: write_timeout(timeout_ms) }).await
+    let key = service.clone();
+    let describe = move |node: &Node| {
+        let RolloutOrder::Undo { to } = order else { return None };
+        let reversal = preview_undo(node, &key, to)?;
+        Some((describe_reversal(node, &reversal), reversal))
+    };
+    let undo = call.context.handle.read(describe).await?;
+
+    let mut written = call.submit(Request::Rollout { service, order, ack, timeout: write_timeout(timeout_ms) }).await?;
+    if let Some((change, reversal)) = undo {
+        written.changed.extend(change);
+        written.notes.extend(reversal.notes());
+        written.warnings.extend(reversal.warnings());
+    }
+    Ok(written)
 }
 
 async fn resolve_conflict(mut call: ApiCall<ResolveConflict>) -> Result<WrittenBody, Rejection> {

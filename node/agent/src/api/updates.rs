@@ -10,7 +10,7 @@ use dunlin_api::{
 use dunlin_core::Node;
 use dunlin_core::contract::{AccessRejection, Rejection, Request, StackRejection, StackRollback};
 use dunlin_core::requests::access::{check_rollback, check_visible};
-use dunlin_core::requests::rollback::{self, Preview, choose_points, choose_update};
+use dunlin_core::requests::rollback::{self, Preview, Reversal, choose_points, choose_update};
 use dunlin_core::text::listed;
 use dunlin_core::view::View;
 use dunlin_gossip::model::{
@@ -19,6 +19,7 @@ use dunlin_gossip::model::{
 
 use super::context::{Context, write_timeout};
 use super::copies::{copier, list_all_points};
+use super::definitions::describe_reversal;
 use super::lookup::stack_name;
 use super::router::{ApiCall, Router};
 
@@ -144,13 +145,15 @@ async fn preview(call: ApiCall<PreviewRollback>) -> Result<RollbackPreview, Reje
     let (asked, points) = resolve(&call.context, &grant, stack, update.clone(), *with_data).await?;
     let read = move |node: &Node| -> Result<RollbackPreview, Rejection> {
         check_rollback(node.view(), &grant, &asked)?;
-        let Preview { images, stopped, other_stacks, mut warnings } = rollback::preview(node.view(), &asked)?;
+        let Preview { images, reversals, stopped, other_stacks, mut warnings } = rollback::preview(node, &asked)?;
         for (root, _) in points.iter().filter(|(_, (_, point))| point.is_suspect) {
             warnings.push(format!("a later check found the copy of {root} wrong, so its point may be wrong too"));
         }
         Ok(RollbackPreview {
             update: describe(asked.update, rollback::find_update(node.view(), &asked.stack, asked.update)?),
             images,
+            changed: reversals.iter().filter_map(|reversal| describe_reversal(node, reversal)).collect(),
+            notes: reversals.iter().flat_map(Reversal::notes).collect(),
             stopped,
             data: points.iter().map(|(root, (_, point))| (root.to_string(), point.at.0)).collect(),
             other_stacks: other_stacks.into_iter().collect(),

@@ -34,7 +34,9 @@ pub(super) fn describe_change(change: &ChangedService) -> String {
 
 /// Formats a deployment: `2h ago by ann on oslo`.
 pub(super) fn describe_deployment(deployed: &Deployment) -> String {
-    format!("{} ago by {} on {}", age(deployed.at_ms), deployed.author, deployed.node)
+    // A node that finishes a rollback with data writes without a user.
+    let author = if deployed.author.is_empty() { String::new() } else { format!(" by {}", deployed.author) };
+    format!("{} ago{author} on {}", age(deployed.at_ms), deployed.node)
 }
 
 fn deployment_clause(deployed: Option<&Deployment>) -> String {

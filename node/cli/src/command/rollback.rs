@@ -125,6 +125,8 @@ fn describe(stack: &str, preview: &RollbackPreview) -> Vec<String> {
     let UpdateRow { id, at_ms, summary, .. } = &preview.update;
     let mut lines = vec![format!("{stack} returns to before update {id} ({summary}, {} ago)", render::age(*at_ms))];
     lines.extend(preview.images.iter().map(|(service, image)| format!("  {service} runs {image} again")));
+    lines.extend(preview.changed.iter().map(|it| format!("  {} changes {}", it.service, it.fields.join(", "))));
+    lines.extend(preview.notes.iter().map(|note| format!("  {note}")));
     lines.extend(preview.stopped.iter().map(|service| format!("  {service} is stopped")));
     for (volume, at) in &preview.data {
         lines.push(format!("  {volume} drops {} of writes, since {}", render::age(*at), format_both_times(*at)));

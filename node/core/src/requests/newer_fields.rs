@@ -11,20 +11,20 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::{Coverage, Record, RecordId};
 
-use crate::contract::{AgentRejection, Reply};
+use crate::contract::AgentRejection;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::register_text;
 
 impl Snapshot<'_> {
     /// Refuses a batch that would drop unknown fields. Rewriting a record with identical bytes drops none.
-    pub(crate) fn may_edit(self, batch: &Batch) -> Result<(), Reply> {
+    pub(crate) fn may_edit(self, batch: &Batch) -> Result<(), AgentRejection> {
         for (id, payload) in batch {
             let Some(payload) = payload else { continue };
             let held = self.gossip.state().upcoming(id);
             let is_kept = held.iter().any(|record| record.payload() == Some(payload));
             let foreign = held.iter().find(|record| self.config.wire.coverage(record) != Coverage::Whole);
             if let Some(record) = foreign.filter(|_| !is_kept && !planted(Bug::EditDropsFields)) {
-                return Err(self.newer_fields(id, record).into());
+                return Err(self.newer_fields(id, record));
             }
         }
         Ok(())

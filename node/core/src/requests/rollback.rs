@@ -30,7 +30,9 @@ use crate::data::moves::orders;
 use crate::data::updates::{
     choose_id, describe_image, has_started, list_services, read_update, version_of, write_update,
 };
+use crate::engine::Node;
 use crate::rollout::RolloutEditor;
+pub use crate::rollout::reversal::Reversal;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::node_name;
 use crate::view::mounts::is_within;
@@ -204,6 +206,8 @@ pub(super) fn list_targets(view: &View, asked: &StackRollback) -> Result<Vec<Ser
 pub struct Preview {
     /// The services that get another version or start again, each with its image.
     pub images: BTreeMap<String, String>,
+    /// The return of each service that ran before the update.
+    pub reversals: Vec<Reversal>,
     /// The services that did not run before the update.
     pub stopped: Vec<String>,
     /// The other stacks that use the data.
@@ -216,18 +220,24 @@ pub struct Preview {
 ///
 /// # Errors
 /// A service cannot return to its earlier version.
-pub fn preview(view: &View, asked: &StackRollback) -> Result<Preview, Rejection> {
+pub fn preview(node: &Node, asked: &StackRollback) -> Result<Preview, Rejection> {
+    let view = node.view();
     let StackRollback { stack, sources, .. } = asked;
     let mut preview = Preview::default();
     let present = list_services(view, stack);
     for target in list_targets(view, asked)?.iter().filter(|target| present.contains_key(&target.key.service)) {
         if target.is_stopped {
             preview.stopped.push(target.key.to_string());
-        } else if view.stop_of(&target.key).is_some()
-            || view.last_written(&target.key).is_some_and(|(revision, _)| revision != target.revision)
-        {
-            preview.images.insert(target.key.to_string(), describe_image(&target.service.spec));
+            continue;
         }
+        let reversal = Reversal::new(node.snapshot(), &target.key, target.revision, &target.service.spec);
+        if view.stop_of(&target.key).is_some()
+            || view.last_written(&target.key).is_some_and(|(revision, _)| !reversal.leads_to(revision))
+        {
+            preview.images.insert(target.key.to_string(), describe_image(&reversal.spec));
+        }
+        preview.warnings.extend(reversal.warnings());
+        preview.reversals.push(reversal);
     }
     let update = find_update(view, stack, asked.update)?;
     if let Some(id) = update.failing_since {
@@ -264,6 +274,12 @@ pub fn preview(view: &View, asked: &StackRollback) -> Result<Preview, Rejection>
         }
     }
     Ok(preview)
+}
+
+/// Describes the rollback of one service. None if it would be refused.
+#[must_use]
+pub fn preview_undo(node: &Node, key: &ServiceKey, to: Option<RevisionId>) -> Option<Reversal> {
+    node.rollout_editor().plan_undo(key, to).ok()
 }
 
 /// The transfer with which this node would restore these roots. A restore that has failed passes its group on, and with
@@ -312,15 +328,18 @@ fn revert_services(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> 
     for ServiceTarget { key, service, revision, is_stopped } in list_targets(cluster.view, asked)? {
         let latest = editor.latest_service(&key).zip(stops::mode_without_stop(cluster, &key));
         let Some(((latest, held), mode)) = latest else { continue };
+        let reversal = Reversal::new(cluster, &key, revision, &service.spec);
+        let revision = reversal.revision;
+        let is_unchanged = reversal.leads_to(latest);
         let was_stopped = cluster.view.stop_of(&key).is_some();
-        if latest == revision && was_stopped == is_stopped && asked.sources.is_empty() {
+        if is_unchanged && was_stopped == is_stopped && asked.sources.is_empty() {
             continue;
         }
 
         // The number of replicas stays, unless the update has made another kind of service.
-        let is_same_kind = latest == revision || mode.job().is_some() == service.mode.job().is_some();
+        let is_same_kind = is_unchanged || mode.job().is_some() == service.mode.job().is_some();
         let mut mode = sizes::apply(cluster, &key, if is_same_kind { mode } else { service.mode });
-        if (latest != revision || mode.cron().is_some())
+        if (!is_unchanged || mode.cron().is_some())
             && let Some(job) = mode.job_mut()
         {
             job.since = cluster.stamp_after_claims(&key, stamp);
@@ -333,9 +352,11 @@ fn revert_services(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> 
         let kept = cluster.gossip.state().upcoming_value(&RecordId::revision(&key, revision));
         let record = if latest == revision { Some(held) } else { kept };
         let bytes = record.as_ref().and_then(specification);
-        let mut payload = codec::encode(&if is_stopped { stops::without_replicas(mode) } else { mode });
-        payload.extend(bytes.ok_or_else(|| ServiceRejection::RevisionNotKept { key: key.clone(), revision })?);
+        let bytes = bytes.ok_or_else(|| ServiceRejection::RevisionNotKept { key: key.clone(), revision })?;
+        let mode = if is_stopped { stops::without_replicas(mode) } else { mode };
+        let (payload, provenance) = reversal.encode(cluster, mode, bytes)?;
         batch.extend(editor.revert(&key, payload, was_stopped, stamp, &mut manifest));
+        batch.extend(provenance);
     }
     if !batch.is_empty() {
         batch.push((RecordId::stack(&asked.stack), Some(codec::encode(&manifest))));

@@ -16,6 +16,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
+use super::reversal::Reversal;
 use super::turns;
 use crate::autoscale::sizes;
 use crate::contract::{Reply, RolloutOrder, ServiceRejection};
@@ -290,9 +291,7 @@ impl<'a> RolloutEditor<'a> {
         let newest = self.latest_service(key).map_or(asked, |(newest, _)| newest);
         // The default record has the oldest attempt, so that a concurrent deploy decides the target revision.
         let held = self.latest_rollout(key).unwrap_or_else(|| default_rollout(newest, Hlc(0)));
-        let policy = self.cluster.view.update_policy(key);
-        let current = self.cluster.view.services().get(key).map_or(asked, |current| current.revision);
-        let has_failed = self.cluster.view.is_rolled_back(key) || self.cluster.view.has_failed(key, current, &policy);
+        let has_failed = self.has_update_failed(key);
         let next = match order {
             RolloutOrder::Pause if held.paused => return Err(ServiceRejection::AlreadyPaused.into()),
             RolloutOrder::Pause => Rollout { paused: true, ..held },
@@ -307,7 +306,7 @@ impl<'a> RolloutEditor<'a> {
                 return Err(ServiceRejection::NoCanaries.into());
             }
             RolloutOrder::Promote => Rollout { promoted: true, ..held },
-            RolloutOrder::Undo { to } => return self.undo(key, *to, has_failed, wall),
+            RolloutOrder::Undo { to } => return self.undo(key, *to, wall),
         };
         let void = self.cluster.view.failed(key).filter(|(_, failure)| failure.attempt != next.attempt);
         let mut batch: Batch = void.map(|(register, _)| (register.clone(), None)).collect();
@@ -315,9 +314,17 @@ impl<'a> RolloutEditor<'a> {
         Ok(batch)
     }
 
-    /// The batch that returns to a kept revision, by default the previous one. A restart counts as a revision only if
-    /// it failed.
-    fn undo(self, key: &ServiceKey, to: Option<RevisionId>, has_failed: bool, wall: Wall) -> Result<Batch, Reply> {
+    /// True if the revision in force has failed, or an automatic rollback has put it in force.
+    fn has_update_failed(self, key: &ServiceKey) -> bool {
+        let view = self.cluster.view;
+        let policy = view.update_policy(key);
+        view.is_rolled_back(key)
+            || view.services().get(key).is_some_and(|it| view.has_failed(key, it.revision, &policy))
+    }
+
+    /// Plans the return to a kept revision, by default the previous one. A restart counts as a revision only if it
+    /// failed.
+    pub(crate) fn plan_undo(self, key: &ServiceKey, to: Option<RevisionId>) -> Result<Reversal, Reply> {
         let unknown = || ServiceRejection::NoSuchService { name: key.to_string() };
         let (on_disk, service) = self.cluster.view.last_written(key).ok_or_else(unknown)?;
         self.refuse_during_wave(&key.stack, "deploy the old file again")?;
@@ -326,7 +333,7 @@ impl<'a> RolloutEditor<'a> {
         let upcoming = held.read_as().unwrap_or_else(|| (**service).clone());
         let is_other = |revision: &RevisionId| !self.differs_only_by_restart(key, *revision, &upcoming.spec);
         let last = self.latest_rollout(key).filter(|rollout| rollout.of == asked).and_then(|rollout| rollout.from);
-        let last = last.filter(|from| has_failed || is_other(from));
+        let last = last.filter(|from| self.has_update_failed(key) || is_other(from));
         let replaced = Some(on_disk).filter(|on_disk| *on_disk != asked && is_other(on_disk));
         let newest = || {
             let others = self.cluster.view.kept(key).filter(|(revision, _)| *revision != asked && is_other(revision));
@@ -339,24 +346,42 @@ impl<'a> RolloutEditor<'a> {
             return Err(ServiceRejection::AlreadyAtRevision { key: key.clone(), revision: to }.into());
         }
         let kept = self.cluster.gossip.state().upcoming_value(&RecordId::revision(key, to));
+        let Some(earlier) = kept.and_then(|record| record.read_as::<Service>()) else {
+            return Err(ServiceRejection::RevisionNotKept { key: key.clone(), revision: to }.into());
+        };
+        let reversal = Reversal::new(self.cluster, key, to, &earlier.spec);
+        if reversal.leads_to(asked) {
+            return Err(ServiceRejection::OnlySecretsDiffer { key: key.clone() }.into());
+        }
+        Ok(reversal)
+    }
+
+    /// The batch that carries out [`Self::plan_undo`].
+    fn undo(self, key: &ServiceKey, to: Option<RevisionId>, wall: Wall) -> Result<Batch, Reply> {
+        let reversal = self.plan_undo(key, to)?;
+        let to = reversal.revision;
+        let kept = self.cluster.gossip.state().upcoming_value(&RecordId::revision(key, to));
         let Some(specification) = kept.as_ref().and_then(|record| wire::specification(record.payload()?)) else {
             return Err(ServiceRejection::RevisionNotKept { key: key.clone(), revision: to }.into());
         };
         // Keep the latest number of replicas.
+        let latest = self.latest_service(key).and_then(|(_, held)| held.read_as::<Service>()).map(|it| it.mode);
+        let latest = latest.or_else(|| Some(self.cluster.view.last_written(key)?.1.mode));
+        let latest = latest.ok_or_else(|| ServiceRejection::NoSuchService { name: key.to_string() })?;
         let stamp = self.cluster.stamp(wall);
-        let mut mode = sizes::apply(self.cluster, key, upcoming.mode);
+        let mut mode = sizes::apply(self.cluster, key, latest);
         if let Some(job) = mode.job_mut() {
             job.since = stamp;
             job.again = stamp;
         }
-        let mut payload = codec::encode(&mode);
-        payload.extend_from_slice(specification);
+        let (payload, provenance) = reversal.encode(self.cluster, mode, specification)?;
         let target = self.target(key, &payload);
         let policy = self.latest_rollout(key).map(|rollout| rollout.policy).unwrap_or_default();
         let begun = self.begin_rollout(key, policy, target, stamp, true);
         let mut manifest = self.cluster.manifest(&key.stack);
         let mut batch = self.switch_revision(key, payload, begun, stamp, &mut manifest);
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
+        batch.extend(provenance);
         Ok(batch)
     }
 

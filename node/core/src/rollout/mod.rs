@@ -19,6 +19,7 @@ pub(crate) mod dependency;
 mod editor;
 pub(crate) mod failure;
 mod restart;
+pub(crate) mod reversal;
 mod staging;
 mod turns;
 pub(crate) mod wave;

@@ -60,6 +60,15 @@ rejections! {
             AlreadyAtRevision { key: ServiceKey, revision: RevisionId } =>
                 error("{key} is at revision {revision} already"),
         }
+        /// The earlier revision has other values of external secrets, and those do not go back.
+        "secrets-stay" (BadRequest) {
+            OnlySecretsDiffer { key: ServiceKey } =>
+                error("that revision of {key} differs only in external secrets, which keep their present values")
+                remedy("choose another with --to, or run `dunlin secret create --replace` and deploy"),
+            TooLargeWithSecrets { key: ServiceKey } =>
+                error("that revision of {key} is too large with the present values of its external secrets")
+                remedy("deploy its file again"),
+        }
         /// The revision does not exist or is no longer kept.
         "no-such-revision" (NotFound) {
             NoSuchRevision { key: ServiceKey, text: String } =>

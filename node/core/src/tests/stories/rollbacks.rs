@@ -109,7 +109,9 @@ fn preview_names_an_earlier_update_only_if_it_was_undone_without_its_data() {
         let cluster = deploy_versions(&[1, 2, third, 4]);
         let view = view_of(&cluster, 0);
         let (first, _) = view.updates_of(&stack()).next().expect("an update");
-        let warnings = preview(view, &with_data(last_update(&cluster).0)).expect("a preview").warnings;
+        let warnings = preview(cluster.hosts[0].node.as_ref().expect("it runs"), &with_data(last_update(&cluster).0))
+            .expect("a preview")
+            .warnings;
         assert_eq!(warnings.iter().any(|text| text.contains(&format!("--to {first}"))), is_named);
     }
 }
@@ -212,7 +214,8 @@ fn update_after_failed_ones_names_the_first_of_them() {
 fn preview_names_a_stopped_service_that_starts_again() {
     let mut cluster = deploy_versions(&[1, 2]);
     roll_back_with_data(&mut cluster);
-    let undo = preview(view_of(&cluster, 0), &with_data(last_update(&cluster).0)).expect("a preview");
+    let node = cluster.hosts[0].node.as_ref().expect("it runs");
+    let undo = preview(node, &with_data(last_update(&cluster).0)).expect("a preview");
     assert_eq!(undo.images["shop/db"], "db:2");
 }
 
