@@ -99,6 +99,7 @@ fn status_metrics_doctor_and_events_show_peer_state() {
             "/v1/definition",
             "/v1/definition/outline",
             "/v1/rollouts/history",
+            "/v1/restores/files",
             "/v1/rollbacks",
             "/v1/updates",
             "/v1/export",

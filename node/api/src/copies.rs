@@ -5,6 +5,7 @@ use dunlin_gossip::model::ProtectionLevel;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::content::{describe_bytes, raw_content};
 use crate::route::routes;
 use crate::{UpdateRow, VolumeRow, WrittenBody};
 
@@ -47,6 +48,22 @@ routes! {
     /// Return a volume's group to a point, or write the volume of a point to a folder; /v1/moves shows the former
     POST "/v1/restores" StartRestore(RestoreBody) -> Option<WrittenBody>,
         Write("dunlin volume ls"), Deployers, open_to_ui();
+
+    /// The files that a volume or folder has in a point
+    GET "/v1/restores/files" ReadPointFiles {
+        /// The volume's name, or the folder's path.
+        volume: String,
+        /// The point's id, or the start of it.
+        point: String,
+    } -> PointArchive, Read, Admins, audited(true);
+}
+
+/// The name that the volume itself has in a [`PointArchive`].
+pub const POINT_ARCHIVE_ROOT: &str = "data";
+
+raw_content! {
+    /// The files, folders and links of a volume.
+    PointArchive = describe_bytes("A tar archive, in which the volume has the name `data`")
 }
 
 /// `POST /v1/protection`.

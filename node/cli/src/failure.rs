@@ -30,6 +30,8 @@ pub(crate) enum Cause {
     NotLoggedIn,
     /// The user's role does not allow the request.
     Denied,
+    /// The agent does not know the request, as one of an earlier version may not.
+    NoSuchRoute,
     Other,
 }
 
@@ -74,6 +76,7 @@ impl Failure {
         let cause = match body.reason.as_deref() {
             Some("secret-exists") => Cause::SecretExists,
             Some("not-logged-in") => Cause::NotLoggedIn,
+            Some("no-such-route") => Cause::NoSuchRoute,
             _ if body.kind() == Some(RejectionKind::Denied) => Cause::Denied,
             _ => Cause::Other,
         };

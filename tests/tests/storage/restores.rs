@@ -1,9 +1,10 @@
-//! The home loses power during a restore, or before its standby has the restored data.
+//! Restores to a laptop, and a home that loses power during a restore or before its standby has the restored data.
 
 use std::process::Stdio;
 
-use dunlin_tests::cluster::text;
+use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::site::{Site, can_run};
+use dunlin_tests::wait::until;
 
 use super::failover::wait_until_armed;
 use super::standby::{deploy_shop, promote, read, wait_for_problem, write};
@@ -101,4 +102,34 @@ fn messages_lead_to_the_point_if_the_home_is_lost_just_after_its_restore() {
     ));
     assert!(said.contains("restored /root/shop/uploads, shop_data"), "{said}");
     assert_eq!(read(standby), "one / one");
+}
+
+#[test]
+fn restore_to_a_folder_writes_on_the_laptop_and_leaves_nothing_on_the_node() {
+    if !can_run("restore_to_a_folder_writes_on_the_laptop_and_leaves_nothing_on_the_node") {
+        return;
+    }
+    let site = Site::start(2);
+    let home = &site.hosts[0];
+    home.sh("dunlin volume protect standby --on h2; dunlin access on");
+    deploy_shop(&site);
+    let fill = "cd /data; mkdir -m 750 bills; head -c 3000000 /dev/urandom >bills/one; truncate -s 9M bills/one
+                ln bills/one same; ln -s bills/one link; chown -R 70:71 bills";
+    inside(home, "shop/db", fill);
+    let describe = "stat -c '%n %a %u %g %s %h' bills/one same link; stat -c '%a %u' bills; sha256sum link";
+    let expected = inside(home, "shop/db", &format!("cd /data; {describe}"));
+    wait_for_writes(home, "shop_data");
+    home.sh("dunlin volume history shop_data --save");
+
+    let login = home.sh(&format!("dunlin user add ann --role admin --at {}", home.address));
+    let restore = format!("DUNLIN_LOGIN='{login}' dunlin volume restore shop_data --at 0s --to old 2>&1");
+    site.laptop.sh(&restore);
+    assert_eq!(site.laptop.sh(&format!("cd old; {describe}")), expected);
+    assert!(site.laptop.sh(&format!("{restore} || :")).contains("is no empty folder"));
+    assert_eq!(site.laptop.sh("find . -name '.dunlin-restore-*'"), "");
+    assert!(!home.path("/root/old").exists());
+    until("the node to delete its files", TIMEOUT, || {
+        let left = home.sh("ls /var/lib/dunlin/copies/downloads");
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_api::{
     CheckCopy, Checked, CopyFigures, DeletePoints, History, ListCopies, ListHistory, PointCause, PointRow, Promoted,
-    Role, SavePoint, SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
+    ReadPointFiles, Role, SavePoint, SetProtection, StartPromotion, StartRestore, VolumeRow, WrittenBody,
 };
 use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
@@ -23,6 +23,7 @@ use dunlin_gossip::time::{Wall, millis};
 use dunlin_host::clock;
 use futures_util::{StreamExt as _, stream};
 
+use super::answer::{Answer, stream_answer};
 use super::context::Context;
 use super::filter::RowFilter;
 use super::router::{ApiCall, Router};
@@ -46,6 +47,7 @@ pub(super) fn add_routes(router: &mut Router) {
     router.add(save_point);
     router.add(delete_points);
     router.add(restore);
+    router.add_raw(read_point_files);
 }
 
 /// A copy, and the node that holds it.
@@ -377,4 +379,15 @@ async fn restore(mut call: ApiCall<StartRestore>) -> Result<Option<WrittenBody>,
     };
     let exported = copier(&call.context).await?.export_point(PointSource::History(point), volume.clone(), &path).await;
     exported.map(|()| None).map_err(|why| VolumeRejection::CannotRestore { volume, why: why.to_string() }.into())
+}
+
+async fn read_point_files(call: ApiCall<ReadPointFiles>) -> Result<Answer, Rejection> {
+    let volume = volume_name(&call.params.volume);
+    let permit = call.context.stream_permit()?;
+    let (held, _) = survey(&call.context, Some(&volume)).await?;
+    let (holder, point) = find_point(&held, &volume, &call.params.point)?;
+    let source = PointSource::History(holder.identify(point));
+    let archive = copier(&call.context).await?.download_point(source, volume.clone()).await;
+    let archive = archive.map_err(|why| VolumeRejection::CannotRestore { volume, why: why.to_string() })?;
+    Ok(stream_answer("application/octet-stream", permit, archive))
 }

@@ -216,7 +216,7 @@ pub(crate) struct VolumeRestore {
     /// Take this point of `dunlin volume history`
     #[arg(long)]
     pub(crate) point: Option<String>,
-    /// Write the volume to this new or empty folder on the node that answers, and leave the data in use alone
+    /// Write the volume to this new or empty folder on this machine, and leave the data in use alone
     #[arg(long, value_name = "FOLDER")]
     pub(crate) to: Option<String>,
     /// Do not ask on a terminal before the data is replaced

@@ -55,6 +55,7 @@ mod ui;
 mod upgrade;
 mod volume;
 mod volume_copy;
+mod volume_download;
 mod volume_history;
 mod volume_move;
 mod volume_move_back;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, stderr, stdin};
+use std::path::Path;
 use std::process::ExitCode;
 
 use dunlin_api::{
-    DeletePoints, History, ListHistory, ListProblems, ListVolumes, PointCause, PointRow, RestoreBody, SavePoint,
-    StartRestore, VolumeRow,
+    DeletePoints, History, ListHistory, ListProblems, ListVolumes, PointCause, PointRow, ReadPointFiles, RestoreBody,
+    SavePoint, StartRestore, VolumeRow,
 };
 use dunlin_core::contract::ProblemReason;
 use dunlin_core::text::listed;
@@ -16,7 +17,7 @@ use jiff::tz::Offset;
 
 use super::volume::parse_name;
 use super::volume_copy::{READ_TIMEOUT, SURVEY_TIMEOUT};
-use super::{CommandResult, input, volume_move, write};
+use super::{CommandResult, input, volume_download, volume_move, write};
 use crate::args::{VolumeHistory, VolumeRestore};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -215,8 +216,14 @@ pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
     let to = args.to.as_deref().map(parse_folder);
     let before = volume_move::find_home(client, &name.0)?.unwrap_or_default();
     let body = RestoreBody { volume: name.0.clone(), point: point.id.clone(), to: to.clone() };
-    let written =
-        progress::with_progress(|| format!("restoring {name}"), || client.send(StartRestore, &body, READ_TIMEOUT))?;
+    let request = || match &to {
+        Some(folder) if client.transport().remote_address().is_some() => {
+            let files = ReadPointFiles { volume: name.0.clone(), point: point.id.clone() };
+            volume_download::download(client, files, Path::new(folder)).map(|()| None)
+        }
+        Some(_) | None => client.send(StartRestore, &body, READ_TIMEOUT),
+    };
+    let written = progress::with_progress(|| format!("restoring {name}"), request)?;
     let done = match &written {
         Some(written) => {
             let volumes = volume_move::wait_for_restore(client, &before, written)?;

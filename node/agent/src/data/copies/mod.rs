@@ -1,6 +1,7 @@
 //! Copies data between nodes, as the core commands: for standbys, moves, promotions and restores.
 
 mod backups;
+mod downloads;
 mod feed;
 pub(crate) mod history;
 mod holder;

@@ -153,6 +153,7 @@ impl Copier {
     /// Looks after the copies, for as long as the agent runs.
     pub(crate) async fn maintain(self) {
         let mut thawing = JoinSet::new();
+        tokio::spawn(self.clone().delete_stale_downloads());
         let is_home = |agent: &mut Agent| agent.node.view().data_groups().values().any(|it| it.home == agent.me);
         if self.ask(is_home).await.unwrap_or(false) {
             // A home may be a standby too, so a dead engine must not stop the upkeep.

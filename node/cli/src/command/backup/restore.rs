@@ -67,7 +67,10 @@ pub(super) fn run(client: &Client, args: &args::BackupRestore) -> CommandResult 
     }
     if !json {
         render::print_line(&match &body.to {
-            Some(folder) => cell(&format!("restored to {folder}")),
+            Some(folder) => {
+                let host = result.data.first().and_then(|data| data.node.as_deref()).unwrap_or("the agent's host");
+                cell(&format!("restored to {folder} on {host}"))
+            }
             None if result.stacks.is_empty() => "restored".to_owned(),
             None => "restored; `dunlin services` shows which services start, and which stay stopped".to_owned(),
         })?;
