@@ -288,7 +288,7 @@ fn rejected_login_is_a_problem_and_fails_only_a_deploy_that_must_pull() {
     let refused = hosts.all[0].dunlin(&["deploy", "--stack", "shop", "-f", &file]);
     assert_eq!(refused.status.code(), Some(1), "{}", all_output(&refused));
     wait_for(&hosts.all[0], r#""login-rejected""#);
-    assert!(hosts.deploy("shop", &compose("")).contains("rejects the cluster's login"));
+    assert!(hosts.deploy("shop", &compose("pull_policy: every_0s")).contains("rejects the cluster's login"));
 
     hosts.all[0].stop_agent(Signal::SIGTERM);
     hosts.start_agent(0, &AGENT);

@@ -192,7 +192,7 @@ fn global_service_is_pulled_once(hosts: &Hosts, registry: &Registry) {
 
 fn copy_does_not_hide_a_moved_tag(hosts: &Hosts, registry: &Registry) {
     registry.push(&hosts.all[0], "web", "2");
-    deploy(hosts, "web", GLOBAL);
+    hosts.deploy("web", &compose("web", GLOBAL).replace("command:", "pull_policy: always, command:"));
     hosts.all.iter().for_each(|host| expect_version(host, "web", "2"));
     assert_eq!(registry.count_pulls("web"), 2);
 

@@ -77,6 +77,46 @@ fn built_images_reach_all_hosts_without_a_registry() {
     large_folder_was_shipped(&hosts.all[3]);
 }
 
+#[test]
+fn local_image_replaces_containers_only_if_it_is_new() {
+    if !can_run("local_image_replaces_containers_only_if_it_is_new") {
+        return;
+    }
+    let mut hosts = Hosts::new(2);
+    hosts.form_cluster(&[], &NO_NETWORK);
+    let project = write_project();
+    let tree = project.path().join("busybox.tar").display().to_string();
+    let import = |host: &Host, version: u32| {
+        host.docker(&["import", "--change", &format!("ENV VERSION={version}"), &tree, "local:1"]).expect("an image");
+    };
+    let host = &hosts.all[0];
+    let keys = "deploy: {update_config: {monitor: 100ms}, placement: {constraints: [node.hostname == h1]}}";
+    let compose = format!("services: {{app: {{image: 'local:1', command: sleep 1000, stop_signal: KILL, {keys}}}}}");
+    let deploy_for_digest = || {
+        hosts.deploy("shop", &compose);
+        host.json(&["services"]).expect("services")[0]["digest"].clone()
+    };
+
+    hosts.all.iter().for_each(|host| import(host, 1));
+    assert!(deploy_for_digest().is_null(), "each host has the image");
+    hosts.all[1].docker(&["rmi", "local:1"]).expect("docker rmi");
+    assert!(deploy_for_digest().is_null(), "the answer of another host replaces no container");
+
+    import(host, 2);
+    let second = deploy_for_digest();
+    assert!(second.is_string());
+    import(host, 3);
+    let third = deploy_for_digest();
+    assert_ne!(third, second);
+
+    run(host, &["rollback", "shop/app", "--wait"]).expect("a rollback");
+    assert_eq!(deploy_for_digest(), second, "the image that was rolled back stays away");
+    run(host, &["image", "push", "local:1"]).expect("a push");
+    assert_eq!(deploy_for_digest(), third);
+    run(host, &["rollback", "shop/app", "--wait"]).expect("a rollback");
+    assert_eq!(deploy_for_digest(), second, "a push by hand counts once");
+}
+
 fn write_project() -> TempDir {
     let project = TempDir::new().expect("a folder");
     let write = |name: &str, content: &[u8]| fs::write(project.path().join(name), content).expect("a file");

@@ -1,5 +1,7 @@
 //! Pins the image tags of a deploy to digests, so that all nodes run the same image under one revision.
 //!
+//! A service keeps the image that it runs, unless its file names another or a [`PullPolicy`] asks for the registry's.
+//!
 //! The shell sends the queries from [`Pinning::lookups`] to a registry, and passes the answers to [`Pinning::apply`]. A
 //! pinned specification has `name:tag@digest` as its image, which agents of every version can pull. The label
 //! [`WRITTEN_LABEL`] keeps the reference as written.
@@ -25,7 +27,7 @@ use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
 pub use self::eviction::in_use;
-use crate::contract::RegistryRejection;
+use crate::contract::{RUN_OF_LABEL, RegistryRejection};
 use crate::revisions::renew_dependents;
 use crate::text::listed;
 use crate::view::View;
@@ -136,6 +138,10 @@ pub struct Pinning {
     pub engines: Vec<NodeId>,
     /// The image that each service of the stack runs now, or is about to run in a wave.
     running: BTreeMap<ServiceName, String>,
+    /// The jobs of `compose run` among these services. No deploy updates their images.
+    one_off: BTreeSet<ServiceName>,
+    /// When each service last gave up an image, by its digest.
+    replaced: BTreeMap<(ServiceName, String), Wall>,
     last_deploy: Wall,
     now: Wall,
 }
@@ -149,7 +155,25 @@ impl Pinning {
             .chain(view.all_staged().filter(|(key, _)| key.stack == *stack))
             .filter_map(|(key, service)| Some((key.service.clone(), service.spec.workload.image()?.image.clone())));
         let last_deploy = view.stacks().get(stack).map(|(_, manifest)| manifest.deployed.wall()).unwrap_or_default();
-        Self { engines: engines(view), running: running.collect(), last_deploy, now }
+
+        let mut one_off = BTreeSet::new();
+        let mut replaced = BTreeMap::new();
+        for (key, current) in view.services_of(stack) {
+            if current.service.spec.labels.contains_key(RUN_OF_LABEL) {
+                one_off.insert(key.service.clone());
+            }
+            let kept = view.kept(key).map(|(_, kept)| (&kept.service, kept.hlc));
+            // An automatic rollback writes no record, so the revision that has failed is still the last one written.
+            let written = view.last_written(key).map(|(_, service)| (service, current.hlc));
+            for (service, hlc) in kept.chain(written) {
+                let Some(old) = digest(&service.spec) else { continue };
+                if digest(&current.service.spec) != Some(old) {
+                    let at = replaced.entry((key.service.clone(), old.to_string())).or_default();
+                    *at = hlc.wall().max(*at);
+                }
+            }
+        }
+        Self { engines: engines(view), running: running.collect(), one_off, replaced, last_deploy, now }
     }
 
     /// The lookups that this deploy needs.
@@ -168,7 +192,9 @@ impl Pinning {
     fn lookup(&self, name: &ServiceName, image: Reference<'_>, policy: Option<&PullPolicy>) -> Option<Lookup> {
         let running = self.running_tag(name, image);
         let local = match policy {
-            Some(PullPolicy::Missing) if running.is_some() => return None,
+            Some(PullPolicy::Missing) | None if running.is_some() => return None,
+            // Services with one tag run one version, as they do on one engine.
+            None if self.last_digest(name, image).is_some() => return None,
             Some(PullPolicy::Missing) => LocalImage::Preferred,
             Some(PullPolicy::EverySeconds(seconds)) => {
                 let period = |at: Wall| at.0.checked_div(seconds.saturating_mul(1_000));
@@ -193,8 +219,18 @@ impl Pinning {
     /// The digest that the last deploy chose for a tag: for this service, or for another if this one did not use the
     /// tag.
     fn last_digest(&self, name: &ServiceName, image: Reference<'_>) -> Option<&str> {
-        let of_others = || self.running.keys().find_map(|other| self.running_tag(other, image)?.digest);
-        self.running_tag(name, image).map_or_else(of_others, |running| running.digest)
+        let mut others = self.running.keys().filter(|other| !self.one_off.contains(*other));
+        match self.running_tag(name, image) {
+            Some(running) => running.digest,
+            None => others.find_map(|other| self.running_tag(other, image)?.digest),
+        }
+    }
+
+    /// The upload that a service runs under this name.
+    fn running_upload(&self, name: &ServiceName, written: &str) -> Option<&String> {
+        let running = self.running.get(name)?;
+        let (uploaded, _) = stored::split(running)?;
+        stored::store_name(written).is_ok_and(|wanted| wanted == uploaded).then_some(running)
     }
 
     /// Refuses a deploy with the policy `always` if the registry has answered, and has refused the image. The deploy
@@ -242,6 +278,14 @@ impl Pinning {
                 None => (self.last_digest(name, image), None),
             };
             let Some(digest) = digest else {
+                // `--pull always` also covers the services whose images no registry has.
+                if let Some(upload) = self.running_upload(name, &written)
+                    && let Workload::Docker(container) = &mut service.spec.workload
+                {
+                    container.image.clone_from(upload);
+                    kept.entry(reason).or_default().insert(written.clone());
+                    continue;
+                }
                 // Only the first deploy of a local image says that it has no digest. A failed lookup is always news.
                 let has_failed = lookup.is_some() && answer != Some(&Resolved::Built);
                 if has_failed || self.running_tag(name, image).is_none_or(|running| running.digest.is_some()) {

@@ -56,8 +56,8 @@ impl Drop for Registry {
 }
 
 #[test]
-fn moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing() {
-    let test = "moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing";
+fn moved_tag_replaces_replicas_only_when_a_pull_is_asked_for() {
+    let test = "moved_tag_replaces_replicas_only_when_a_pull_is_asked_for";
     if !has_program("docker-registry") {
         return skip_test(test, "no docker-registry here");
     }
@@ -70,10 +70,14 @@ fn moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing() {
     let node = &cluster.nodes[1];
     let compose =
         format!("services: {{app: {{image: '{}', command: sleep 1000, stop_signal: KILL}}}}", registry.repository);
-    let deploy = || {
-        let deployed = cluster.deploy(1, &compose, &["--wait"]);
-        assert!(deployed.status.success(), "{}", text(&deployed.stderr));
-        text(&deployed.stderr)
+    let project = TempDir::new().expect("a folder");
+    let write = |compose: &str| std::fs::write(project.path().join("compose.yaml"), format!("name: shop\n{compose}"));
+    let run = |words: &str| {
+        let mut command = node.dunlin(&words.split(' ').collect::<Vec<_>>());
+        let output = command.current_dir(project.path()).env("XDG_CONFIG_HOME", project.path()).output().expect(words);
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.success(), "{words}: {printed}");
+        printed
     };
     let runs = |version: &str| {
         until("the version to run", TIMEOUT, || {
@@ -84,23 +88,38 @@ fn moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing() {
     let service = || node.json(&["services"]).expect("services")[0].clone();
 
     registry.push("1");
-    deploy();
+    write(&compose).expect("a file");
+    run("deploy --wait");
     runs("1");
     assert_eq!(service()["workload"], registry.repository.as_str(), "the image as it is written");
+    let first = service()["digest"].clone();
 
     registry.push("2");
-    let file = node.dir.join("planned.yaml");
-    std::fs::write(&file, &compose).expect("a file");
-    let planned = node.json(&["plan", "--stack", "shop", "-f", &file.display().to_string()]).expect("a plan");
-    assert_eq!(planned["changes"][0]["action"], "replace", "{planned}");
-    deploy();
+    write(&compose.replace("1000", "1001")).expect("a file");
+    run("deploy --wait");
+    assert_eq!(service()["digest"], first, "another edit keeps the image");
+    assert!(run("plan --pull always").contains("would change shop/app: image digest"));
+    run("deploy --wait --pull always");
     runs("2");
 
-    registry.stop();
-    let revision = service()["revision"].clone();
-    assert!(deploy().contains("the digest of the last deploy stays"));
-    assert_eq!(service()["revision"], revision);
+    run("rollback shop/app --wait");
+    runs("1");
+    run("up -d");
+    assert_eq!(service()["digest"], first, "the image that was rolled back stays away");
 
-    assert!(node.run(&["rollback", "shop/app"]).status.success());
+    run("compose pull");
+    assert!(run("plan").contains("would change shop/app: image digest"));
+    run("up -d");
+    runs("2");
+
+    registry.push("3");
+    let revision = service()["revision"].clone();
+    run("up -d");
+    assert_eq!(service()["revision"], revision, "a pull counts once");
+
+    registry.stop();
+    assert!(run("deploy --pull always").contains("the digest of the last deploy stays"));
+    assert_eq!(service()["revision"], revision);
+    run("rollback shop/app");
     runs("1");
 }

@@ -103,9 +103,10 @@ pub(crate) enum Verb {
     Run(Run),
     /// Copy files from or to a container
     Cp(Cp),
-    /// Look up the images of services in their registries
+    /// Look up the images of services in their registries, and have the next `up` update to them
     ///
-    /// Nodes pull an image when `up` gives them a container of it.
+    /// That holds for this user's next `up` or `dunlin deploy` on this machine. Nodes pull an image when they get a
+    /// container of it.
     Pull(Pull),
     /// Build the images of services on this machine; `up` sends them to the nodes
     Build(Build),

@@ -9,7 +9,7 @@ const TOP_LEVEL: [(&str, &str); 7] = [
     ("kill", "`dunlin compose kill` sends a signal; `dunlin stop` stops services"),
     ("config", "`dunlin compose config` prints the merged file; `dunlin plan` shows what a deploy would change"),
     ("build", "`dunlin compose build` builds the images"),
-    ("pull", "`dunlin compose pull` looks the images up; nodes pull those that they need"),
+    ("pull", "`dunlin deploy --pull always` updates the images; so do `dunlin compose pull` and `up`"),
     ("images", "`dunlin compose images` lists the images of a project, `dunlin image ls` the stored ones"),
     ("port", "`dunlin compose port SERVICE PORT` prints the address of a port"),
     ("stats", "`dunlin compose stats` and `dunlin top` show the use of CPU and memory"),

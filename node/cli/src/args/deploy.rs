@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::compose::PullWhen;
 use super::{Durability, ProjectOptions};
 
 /// The options that `deploy` and `plan` share: which files make up which stack.
@@ -36,6 +37,11 @@ pub(crate) struct StackSource {
     /// rejected. Write the name that the message or `dunlin volume ls` shows. The old data stays on its node.
     #[arg(long, value_name = "VOLUME")]
     pub(crate) switch_data: Vec<String>,
+    /// Set when the registry is asked for an image [default: each service's `pull_policy`]
+    ///
+    /// Without a policy, a service keeps the image that it runs. `always` updates it to what its tag stands for now.
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) pull: Option<PullWhen>,
 }
 
 /// When a deploy builds the images of services that have `build`. By default it builds those that are missing.

@@ -12,7 +12,7 @@ use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::{Image, ServiceName, Workload};
 
 use self::docker::Builder;
-use super::image::{self, LocalImage};
+use super::image::{self, LocalImage, Usage};
 use crate::args::BuildFlags;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -120,7 +120,10 @@ pub(super) fn build_images(
                     eprintln!("warning: this host's {image} may be a build of stack {other}; --build makes a new one");
                 }
                 let pushed = image::push(client, &image)?;
-                if is_running && is_replaced_upload(&stored, stack, &pushed) {
+                if is_running && Usage::fetch(client, stack, &image)?.has_left(&pushed) {
+                    image::note_left_image(&image);
+                    reused.extend(containers_of(project, &image).map(|(service, _)| service.clone()));
+                } else if is_running && is_replaced_upload(&stored, stack, &pushed) {
                     eprintln!("warning: this host's {image} is an earlier upload, and replaces the build that runs");
                     eprintln!("  if that is wrong: `dunlin rollback {stack}/{name}`, and `docker rmi {image}`");
                 }
@@ -138,8 +141,10 @@ pub(super) fn build_images(
                 }
                 continue;
             }
-            // The agent would prefer a stored build of this name, however old.
-            (Source::Elsewhere, found) if found.is_some() || is_running => {
+            // The agent would prefer a stored build of this name, however old, unless the registry's runs already.
+            (Source::Elsewhere, found)
+                if is_running || (found.is_some() && !Usage::fetch(client, stack, &image)?.is_deployed()) =>
+            {
                 project.pulls.insert(name.clone(), PullPolicy::Always);
                 continue;
             }

@@ -11,6 +11,7 @@ use dunlin_core::contract::{Ack, DeployOptions};
 use dunlin_gossip::model::{ServiceName, StackName, VolumeName};
 use serde::Serialize;
 
+use super::pulls::{self, Marks};
 use super::wait::{Deadline, StackWait};
 use super::{CommandResult, build, image, local_paths, locations, port_hint, project, rollback, secret, volume, write};
 use crate::args::{BuildFlags, Deploy, StackSource};
@@ -28,6 +29,8 @@ struct Deployed<'a> {
 
 pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
+    let marks = Marks::find(client, &stack)?;
+    marks.apply(&mut project);
     let reused_builds = provide_inputs(client, &stack, &mut project, args.builds)?;
     let mut deadline = Deadline::of_flag(&args.durability);
     let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
@@ -38,6 +41,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
     let written = client.send(DeployStack, &body, within)?;
+    marks.clear(body.services.keys());
     if !args.json {
         write::print_result(&written, &format!("stack {stack} accepted"), false)?;
     }
@@ -73,7 +77,7 @@ pub(super) fn provide_inputs(
     retain_new_unquoted(client, stack, project);
     print_warnings(project);
     let reused_builds = build::build_images(client, stack, project, flags)?;
-    image::push_local_images(client, project)?;
+    image::push_local_images(client, stack, project)?;
     Ok(reused_builds)
 }
 
@@ -92,7 +96,9 @@ fn print_late_notes(client: &Client, stack: &str, written: &WrittenBody) {
 
 /// Reads the Compose files of a deploy or a plan. Returns the stack's name and the project.
 pub(super) fn read_project(source: &StackSource) -> Result<(String, Project), Failure> {
-    project::read(&source.file, &source.project, source.stack.as_ref(), &source.profile)
+    let (stack, mut project) = project::read(&source.file, &source.project, source.stack.as_ref(), &source.profile)?;
+    pulls::apply_flag(&mut project, source.pull);
+    Ok((stack, project))
 }
 
 /// Drops the warnings about unquoted values that their services run with already.

@@ -2,6 +2,7 @@
 
 pub(super) mod engine;
 mod files;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -21,6 +22,7 @@ use dunlin_core::text::bytes;
 use dunlin_gossip::model::Workload;
 use dunlin_images::{Digest, StoreError, archive};
 pub(super) use files::{digest_path, store_path};
+pub(super) use usage::Usage;
 
 use super::CommandResult;
 use super::listing::{fetch, show};
@@ -181,7 +183,7 @@ fn upload(client: &Client, image: LocalImageBody, for_deploy: bool) -> Result<Pu
 }
 
 /// Pushes the images of a project that were built in the local engine and that the cluster needs, and pins them.
-pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Result<(), Failure> {
+pub(super) fn push_local_images(client: &Client, stack: &str, project: &mut Project) -> Result<(), Failure> {
     let mut references: BTreeMap<String, Option<String>> = BTreeMap::new();
     for (key, service) in &mut project.services {
         let policy = project.pulls.get(key);
@@ -194,9 +196,7 @@ pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Resul
             continue;
         }
         if !references.contains_key(&container.image) {
-            let reference =
-                is_push_needed(client, &container.image).then(|| push(client, &container.image)).transpose()?;
-            references.insert(container.image.clone(), reference);
+            references.insert(container.image.clone(), push_if_needed(client, stack, &container.image)?);
         }
         if let Some(Some(reference)) = references.get(&container.image) {
             container.image.clone_from(reference);
@@ -205,13 +205,42 @@ pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Resul
     Ok(())
 }
 
-/// True if the image was built locally and the cluster needs it. False without a local engine.
-fn is_push_needed(client: &Client, name: &str) -> bool {
-    let Ok(image) = engine::inspect(name) else { return false };
-    match image.origin {
-        Origin::Pulled(_) => false,
-        Origin::Built | Origin::Unknown(_) => check(client, &image.body).is_some_and(|advice| advice.push),
+/// Pushes an image if it was built locally and the stack needs it. Returns the reference that its services get.
+fn push_if_needed(client: &Client, stack: &str, name: &str) -> Result<Option<String>, Failure> {
+    let Ok(image) = engine::inspect(name) else { return Ok(None) };
+    let advice = match image.origin {
+        Origin::Pulled(_) => None,
+        Origin::Built | Origin::Unknown(_) => check(client, &image.body),
+    };
+    let Some(advice) = advice.filter(|advice| advice.built != Some(false)) else { return Ok(None) };
+
+    // The advice depends on who answers in time, so it must not decide about containers that run this image already.
+    let usage = Usage::fetch(client, stack, name)?;
+    if usage.runs_by_tag() {
+        if advice.push {
+            eprintln!(
+                "note: each node keeps its own {name}; `dunlin image push {name}` and a deploy give all this one"
+            );
+        }
+        return Ok(None);
     }
+    // A registry that refuses the cluster makes an image from there look built.
+    if usage.runs_any(&image.body.unverified_digests) || !(advice.push || usage.has_older_digest()) {
+        return Ok(None);
+    }
+    let upload = push(client, name)?;
+    if usage.has_left(&upload) {
+        note_left_image(name);
+        return Ok(None);
+    }
+    Ok(Some(upload))
+}
+
+/// Says that a local image does not return to a service that has left it.
+pub(super) fn note_left_image(name: &str) {
+    eprintln!(
+        "note: this host's {name} was rolled back or replaced; `dunlin image push {name}` and a deploy return to it"
+    );
 }
 
 fn check(client: &Client, image: &LocalImageBody) -> Option<PushAdvice> {

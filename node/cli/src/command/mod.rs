@@ -40,6 +40,7 @@ mod port_hint;
 mod problems;
 pub(crate) mod project;
 mod public_zone;
+mod pulls;
 mod registry;
 mod restart;
 mod rollback;

@@ -1,7 +1,7 @@
 //! Keeps the images of the host on which a first deploy finds data.
 //!
 //! Docker Compose runs the image that its host has, however far the tag has moved. The registry's image could migrate
-//! that data, of which no copy exists yet. The next deploy follows the tag, and is an update that can be undone.
+//! that data, of which no copy exists yet. A later deploy that follows the tag is an update that can be undone.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};

@@ -5,6 +5,7 @@ use dunlin_gossip::model::{ContainerOption, Dependency, Mode, RevisionId, StartC
 use super::*;
 
 pub(super) const DAY_MS: u64 = 86_400_000;
+const ALWAYS: Option<PullPolicy> = Some(PullPolicy::Always);
 
 pub(crate) fn name(text: &str) -> ServiceName {
     ServiceName::new(text).expect("a name")
@@ -18,7 +19,8 @@ pub(crate) fn service(image: &str) -> Service {
 /// A stack whose service `web` runs this image.
 pub(super) fn running(image: Option<&str>) -> Pinning {
     let running = image.map(|image| (name("web"), image.to_string())).into_iter().collect();
-    Pinning { engines: Vec::from([NodeId([1; 16])]), running, last_deploy: Wall(DAY_MS), now: Wall(DAY_MS + 5) }
+    let engines = Vec::from([NodeId([1; 16])]);
+    Pinning { engines, running, last_deploy: Wall(DAY_MS), now: Wall(DAY_MS + 5), ..Pinning::default() }
 }
 
 fn deploy(
@@ -54,17 +56,33 @@ fn reference_is_split_around_the_port_of_its_registry() {
 }
 
 #[test]
-fn every_deploy_follows_the_tag_by_default() {
+fn service_without_a_policy_keeps_the_image_that_it_runs() {
+    for current in ["web:1@sha256:01", "web:1"] {
+        assert_eq!(pin(&running(Some(current)), "web:1", None, answer("sha256:02")), (current.into(), Vec::new()));
+    }
+}
+
+#[test]
+fn policy_always_or_another_tag_gets_the_image_of_the_registry() {
     let pinning = running(Some("web:latest@sha256:01"));
-    assert_eq!(pin(&pinning, "web", None, answer("sha256:02")), ("web:latest@sha256:02".into(), Vec::new()));
+    assert_eq!(pin(&pinning, "web", ALWAYS, answer("sha256:02")), ("web:latest@sha256:02".into(), Vec::new()));
+    assert_eq!(pin(&pinning, "web:2", None, answer("sha256:02")), ("web:2@sha256:02".into(), Vec::new()));
+}
+
+#[test]
+fn policy_always_keeps_an_upload_that_no_registry_has() {
+    let upload = "dunlin.invalid/web:1@sha256:01";
+    assert_eq!(pin(&running(Some(upload)), "web:1", ALWAYS, None).0, upload);
+    assert_eq!(pin(&running(Some(upload)), "web:1", ALWAYS, answer("sha256:02")).0, "web:1@sha256:02");
+    assert_eq!(pin(&running(Some(upload)), "web:2", ALWAYS, None).0, "web:2");
 }
 
 #[test]
 fn unreachable_registry_keeps_the_revision() {
     let pinning = running(Some("web:1@sha256:01"));
     let [mut online, mut offline] = [(); 2].map(|()| BTreeMap::from([(name("web"), service("web:1"))]));
-    deploy(&pinning, &mut online, None, answer("sha256:01"));
-    let warnings = deploy(&pinning, &mut offline, None, None);
+    deploy(&pinning, &mut online, ALWAYS, answer("sha256:01"));
+    let warnings = deploy(&pinning, &mut offline, ALWAYS, None);
     assert_eq!(online, offline);
     assert_eq!(warnings, ["no registry answers for web:1; the digest of the last deploy stays"]);
 }
@@ -73,7 +91,7 @@ fn unreachable_registry_keeps_the_revision() {
 fn warning_has_the_reason_of_the_registry() {
     let failed =
         || Some(Resolved::Failed { reason: "too many requests".into(), is_absent: false, is_login_rejected: false });
-    let (image, warnings) = pin(&running(Some("web:1@sha256:01")), "web:1", None, failed());
+    let (image, warnings) = pin(&running(Some("web:1@sha256:01")), "web:1", ALWAYS, failed());
     assert_eq!(image, "web:1@sha256:01");
     assert_eq!(warnings, ["no registry answers for web:1; the digest of the last deploy stays (too many requests)"]);
     assert!(pin(&running(None), "web:1", None, failed()).1[0].ends_with("under that tag (too many requests)"));
@@ -87,17 +105,19 @@ fn digest_of_another_tag_is_not_kept() {
 }
 
 #[test]
-fn new_service_gets_the_digest_of_its_stack_while_the_registry_is_unreachable() {
-    let mut services = BTreeMap::from([(name("worker"), service("web:1"))]);
-    deploy(&running(Some("web:1@sha256:01")), &mut services, None, None);
-    assert_eq!(digest(&services[&name("worker")].spec), Some("sha256:01"));
+fn new_service_gets_the_digest_of_its_stack_but_not_that_of_a_one_off_run() {
+    for (one_off, expected) in [(BTreeSet::new(), "sha256:01"), ([name("web")].into(), "sha256:02")] {
+        let mut services = BTreeMap::from([(name("worker"), service("web:1"))]);
+        deploy(&Pinning { one_off, ..running(Some("web:1@sha256:01")) }, &mut services, None, answer("sha256:02"));
+        assert_eq!(digest(&services[&name("worker")].spec), Some(expected));
+    }
 }
 
 #[test]
 fn image_without_registry_keeps_its_specification() {
     let mut services = BTreeMap::from([(name("web"), service("web:1")), (name("db"), service("db:1"))]);
     let before = services.clone();
-    let warnings = deploy(&running(Some("web:1@sha256:01")), &mut services, None, Some(Resolved::Built));
+    let warnings = deploy(&running(None), &mut services, None, Some(Resolved::Built));
     assert_eq!(services, before);
     assert_eq!(warnings, ["no registry digest for db:1, web:1; each node runs the image it has under that tag"]);
 }
@@ -108,10 +128,10 @@ fn image_without_registry_is_reported_only_at_its_first_deploy() {
 }
 
 #[test]
-fn failed_lookup_is_reported_at_every_deploy() {
+fn failed_lookup_is_reported_at_every_deploy_that_asks() {
     let failed = Resolved::Failed { reason: "denied".into(), is_absent: true, is_login_rejected: false };
     for answer in [Some(failed), None] {
-        assert_eq!(pin(&running(Some("web:1")), "web:1", None, answer).1.len(), 1);
+        assert_eq!(pin(&running(Some("web:1")), "web:1", ALWAYS, answer).1.len(), 1);
     }
 }
 

@@ -116,13 +116,13 @@ impl Pinning {
                 Some(running) if running.name == own => None,
                 Some(running) => {
                     let since = self.find_push_time(&running.digest, uploads_of(&running.name));
-                    find_latest(uploads_of(&own), |times| times.by_hand_ms).filter(|(at, _)| *at > since)
+                    self.find_new_push(key, uploads_of(&own), since)
                 }
-                None if user.is_some() => find_latest(uploads_of(&own), |times| times.pushed_ms),
+                None if user.is_some() => find_latest(uploads_of(&own), |times| times.pushed_ms).map(|(_, it)| it),
                 None => None,
             };
 
-            if let Some((_, digest)) = replacement {
+            if let Some(digest) = replacement {
                 container.image = StoredImage { name: own, digest: digest.to_string() }.to_string();
                 reused.remove(key);
             } else if let Some(running) = running.filter(|running| running.name != name) {
@@ -154,6 +154,17 @@ impl Pinning {
         }
     }
 
+    /// When a service gave up an image, as in a rollback. None if no kept revision has it, or it runs now.
+    fn find_replacement_time(&self, service: &ServiceName, digest: &str) -> Option<u64> {
+        self.replaced.get(&(service.clone(), digest.to_string())).map(|at| at.0)
+    }
+
+    /// The last push by hand, if it is later than `since` and the service has not given that image up after it.
+    fn find_new_push<'a>(&self, service: &ServiceName, uploads: &'a Uploads, since: u64) -> Option<&'a str> {
+        let (at, digest) = find_latest(uploads, |times| times.by_hand_ms)?;
+        (at > since.max(self.find_replacement_time(service, digest).unwrap_or(0))).then_some(digest)
+    }
+
     /// Pins the services whose images come from the stores, and returns the warnings.
     pub fn choose_uploads(
         &self,
@@ -171,7 +182,9 @@ impl Pinning {
             // A reused image keeps the client's proposal if there is no other choice.
             let is_decided = chosen.is_some() || !reused.contains(key);
             let latest = find_latest(uploads, |times| times.pushed_ms);
-            if is_decided && latest.is_some_and(|(_, latest)| chosen.as_deref() != Some(latest)) {
+            let is_foreign =
+                |digest: &str| chosen.as_deref() != Some(digest) && self.find_replacement_time(key, digest).is_none();
+            if is_decided && latest.is_some_and(|(_, latest)| is_foreign(latest)) {
                 passed_over.insert(name.clone());
             }
             if let (Some(digest), Workload::Docker(container)) = (chosen, &mut service.spec.workload) {
@@ -196,8 +209,7 @@ impl Pinning {
         };
         let kept = StoredImage::parse(running).map(|image| image.digest);
         let since = kept.as_ref().map_or(0, |digest| self.find_push_time(digest, uploads));
-        let by_hand = find_latest(uploads, |times| times.by_hand_ms).filter(|(at, _)| *at > since);
-        by_hand.map(|(_, digest)| digest.to_string()).or(kept)
+        self.find_new_push(service, uploads, since).map(ToString::to_string).or(kept)
     }
 }
 
@@ -289,6 +301,20 @@ mod tests {
     fn only_a_later_push_by_hand_replaces_a_build() {
         assert_eq!(deploy("web", "app", Some(OWN), &[("own", by_deploy(1)), ("other", by_hand(2))]), (OTHER.into(), 0));
         assert_eq!(deploy("web", "app", Some(OWN), &[("own", by_deploy(2)), ("other", by_hand(1))]), (OWN.into(), 0));
+    }
+
+    #[test]
+    fn upload_that_was_rolled_back_returns_only_after_another_push() {
+        for (pushed_ms, expected) in [(2, "own"), (4, "other")] {
+            let mut pinning = running(Some(OWN));
+            pinning.replaced.insert((name("web"), "other".to_string()), dunlin_gossip::time::Wall(3));
+            let uploads = [("own".to_string(), by_hand(1)), ("other".to_string(), by_hand(pushed_ms))].into();
+            let uploads = BTreeMap::from([("app:latest".to_string(), uploads)]);
+            let mut services = BTreeMap::from([(name("web"), service("app"))]);
+            let warnings = pinning.choose_uploads(&mut services, &BTreeMap::new(), &BTreeSet::new(), &uploads);
+            assert_eq!(super::super::digest(&services[&name("web")].spec), Some(expected));
+            assert_eq!(warnings, Vec::<String>::new());
+        }
     }
 
     #[test]

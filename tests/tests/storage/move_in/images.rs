@@ -51,8 +51,8 @@ fn read_versions(host: &Machine) -> [String; 2] {
 
 #[test]
 #[ignore = "nightly: takes half a minute"]
-fn first_deploy_on_composes_data_keeps_the_hosts_image_and_the_second_updates_it() {
-    let test = "first_deploy_on_composes_data_keeps_the_hosts_image_and_the_second_updates_it";
+fn first_deploy_on_composes_data_keeps_the_hosts_image_until_a_deploy_pulls() {
+    let test = "first_deploy_on_composes_data_keeps_the_hosts_image_until_a_deploy_pulls";
     let Some(site) = start_version_16(test) else { return };
     let host = &site.hosts[0];
     host.sh(&format!("cd {FOLDER}; docker-compose down; docker tag {IMAGE} {IMAGE}:old"));
@@ -62,26 +62,29 @@ fn first_deploy_on_composes_data_keeps_the_hosts_image_and_the_second_updates_it
     let planned = run(host, FOLDER, &["plan"]).unwrap();
     let printed = run(host, FOLDER, &["deploy", "--wait"]).unwrap();
     assert_eq!(read_versions(host), ["16", "16"]);
-    assert!(planned.contains("to update it, deploy again"), "{planned}");
-    assert!(printed.contains("to update it, deploy again"), "{printed}");
+    assert!(planned.contains("`--pull always` updates it"), "{planned}");
+    assert!(printed.contains("`--pull always` updates it"), "{printed}");
 
     run(host, FOLDER, &["deploy", "--wait"]).unwrap();
+    assert_eq!(read_versions(host), ["16", "16"]);
+    run(host, FOLDER, &["deploy", "--wait", "--pull", "always"]).unwrap();
     assert_eq!(read_versions(host), ["18", "18"]);
 }
 
 #[test]
 #[ignore = "nightly: takes half a minute"]
-fn move_keeps_the_image_of_the_containers_after_a_pull_and_the_next_deploy_updates_it() {
-    let test = "move_keeps_the_image_of_the_containers_after_a_pull_and_the_next_deploy_updates_it";
+fn move_keeps_the_image_of_the_containers_after_a_pull_until_a_deploy_pulls() {
+    let test = "move_keeps_the_image_of_the_containers_after_a_pull_until_a_deploy_pulls";
     let Some(site) = start_version_16(test) else { return };
     let host = &site.hosts[0];
     release(host, 18);
 
-    let printed = run(host, FOLDER, &["move-in", "--yes"]).unwrap();
+    run(host, FOLDER, &["move-in", "--yes"]).unwrap();
     assert_eq!(read_versions(host), ["16", "16"]);
-    assert!(printed.contains(&format!("the next deploy updates {IMAGE}")), "{printed}");
 
     run(host, FOLDER, &["deploy", "--wait"]).unwrap();
+    assert_eq!(read_versions(host), ["16", "16"]);
+    run(host, FOLDER, &["deploy", "--wait", "--pull", "always"]).unwrap();
     assert_eq!(read_versions(host), ["18", "18"]);
 }
 

@@ -10,7 +10,7 @@ use super::format::{self, Columns, Json};
 use super::stack::{Selection, Stack};
 use super::{containers, operation};
 use crate::args::compose::{Build, Form, Pull};
-use crate::command::{build, deploy, exec};
+use crate::command::{build, deploy, exec, pulls};
 use crate::failure::{Failure, Kind};
 use crate::render::table::size;
 
@@ -48,10 +48,12 @@ pub(super) fn list(stack: &Stack<'_>, form: &Form) -> Result<(), Failure> {
     if form.quiet { format::print_lines(ids) } else { format::print(&rows, &form.format, COLUMNS, Json::Array) }
 }
 
-/// Checks that the registries have the images. The nodes that will need one are not known before the deploy.
+/// Checks that the registries have the images, and marks their services for an update. The nodes that will need an
+/// image are not known before the deploy.
 pub(super) fn pull(stack: &Stack<'_>, args: &Pull) -> Result<(), Failure> {
     let Selection { project, chosen } = stack.select(args.include_deps)?;
     let mut missing = Vec::new();
+    let mut offered = Vec::new();
     for (name, service) in project.services.iter().filter(|(name, _)| chosen.contains(*name)) {
         let build = project.builds.get(name);
         let is_built =
@@ -59,8 +61,14 @@ pub(super) fn pull(stack: &Stack<'_>, args: &Pull) -> Result<(), Failure> {
         let Some(image) = service.spec.workload.image().filter(|image| image.may_pull() && !is_built) else { continue };
         let image = &image.image;
         match stack.client.get(LookUpDigest { image: image.clone() }).map(|found| found.digest) {
-            Ok(Some(_)) if args.quiet => {}
-            Ok(Some(digest)) => stack.report(&format!("{name}: {image} is {digest}; `up` runs it")),
+            Ok(Some(digest)) => {
+                let has_policy = project.pulls.contains_key(name);
+                offered.extend((!has_policy).then_some(name));
+                if !args.quiet {
+                    let outcome = if has_policy { "`up` follows its pull_policy" } else { "`up` runs it" };
+                    stack.report(&format!("{name}: {image} is {digest}; {outcome}"));
+                }
+            }
             failed => {
                 let why = failed.err().map_or_else(|| "no registry offers it".to_owned(), |it| it.message().to_owned());
                 eprintln!("warning: {name}: {image}: {why}");
@@ -68,6 +76,7 @@ pub(super) fn pull(stack: &Stack<'_>, args: &Pull) -> Result<(), Failure> {
             }
         }
     }
+    pulls::mark(stack.client, &stack.name, &offered)?;
     if missing.is_empty() || args.ignore_pull_failures {
         return Ok(());
     }

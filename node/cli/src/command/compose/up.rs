@@ -2,9 +2,7 @@
 
 use std::process::ExitCode;
 
-use dunlin_api::{
-    Ack, DeployServices, DeployServicesBody, PullPolicy, ScaleBody, ScaleService, ServiceRow, WrittenBody,
-};
+use dunlin_api::{Ack, DeployServices, DeployServicesBody, ScaleBody, ScaleService, ServiceRow, WrittenBody};
 use dunlin_compose::Outline;
 use dunlin_core::query::ServiceState;
 use dunlin_gossip::model::RestartCondition;
@@ -14,8 +12,9 @@ use super::stack::{
 };
 use super::startup::{self, Goal};
 use super::{down, foreground, power};
-use crate::args::compose::{Progress, PullWhen, Up};
+use crate::args::compose::{Progress, Up};
 use crate::args::{BuildFlags, StackSource};
+use crate::command::pulls::{self, Marks};
 use crate::command::{CommandResult, locations};
 use crate::failure::Failure;
 
@@ -120,10 +119,8 @@ fn apply_options(selection: &mut Selection, outline: &Outline, args: &Up) -> Res
         if foreground::aborts(attached) && stated["restart"].is_null() && stated["deploy"]["restart_policy"].is_null() {
             service.spec.restart.condition = RestartCondition::None;
         }
-        let Some(when) = args.pull else { continue };
-        let policy = if when == PullWhen::Always { PullPolicy::Always } else { PullPolicy::Missing };
-        project.pulls.insert(name.clone(), policy);
     }
+    pulls::apply_flag(project, args.pull);
     Ok(())
 }
 
@@ -142,11 +139,15 @@ pub(super) fn start_or_deploy(
 
 fn deploy(
     stack: &Stack<'_>,
-    selection: Selection,
+    mut selection: Selection,
     flags: BuildFlags,
     source: &StackSource,
 ) -> Result<WrittenBody, Failure> {
+    let marks = Marks::find(stack.client, &stack.name)?;
+    marks.apply(&mut selection.project);
     let only = selection.chosen.clone();
     let body = DeployServicesBody { only, project: stack.prepare(selection, flags, source)? };
-    confirm(stack.client.send(DeployServices, &body, WRITE_TIMEOUT)?)
+    let written = stack.client.send(DeployServices, &body, WRITE_TIMEOUT)?;
+    marks.clear(body.only.iter());
+    confirm(written)
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use dunlin_api::{LocalImageBody, percent_encode};
 use dunlin_core::images::BUILT_LABEL;
 use dunlin_core::images::origin::{Origin, Provenance};
+use jiff::Timestamp;
 use serde_json::Value;
 
 /// The timeout for inspecting an image.
@@ -20,6 +21,8 @@ pub(in crate::command) struct LocalImage {
     pub(in crate::command) origin: Origin,
     /// True if a deploy built it under this name.
     pub(super) is_built_by_deploy: bool,
+    /// When it was last built, imported or tagged, in milliseconds since 1970. None if the engine does not say.
+    pub(super) changed_ms: Option<u64>,
 }
 
 pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
@@ -43,7 +46,9 @@ pub(in crate::command) fn inspect_as(image: &str, name: &str) -> io::Result<Loca
             Origin::Built | Origin::Pulled(_) => Vec::new(),
         },
     };
-    Ok(LocalImage { body, origin, is_built_by_deploy: image["Config"]["Labels"][BUILT_LABEL] == name })
+    let read_ms = |time: &Value| u64::try_from(time.as_str()?.parse::<Timestamp>().ok()?.as_millisecond()).ok();
+    let changed_ms = read_ms(&image["Created"]).max(read_ms(&image["Metadata"]["LastTagTime"]));
+    Ok(LocalImage { body, origin, is_built_by_deploy: image["Config"]["Labels"][BUILT_LABEL] == name, changed_ms })
 }
 
 /// Streams the archive of `docker save`. There is no timeout: the engine may be silent for minutes while it exports.

@@ -287,12 +287,11 @@ impl Plan {
         let mut outdated = BTreeSet::new();
         for (name, index) in &self.image_of {
             let image = &self.images[*index];
-            if image.has_update() && self.project.pulls.get(name) != Some(&PullPolicy::Missing) {
+            if image.has_update() && self.project.pulls.get(name).is_some_and(|it| *it != PullPolicy::Missing) {
                 outdated.insert(&image.written);
             }
         }
-        let update =
-            |image| format!("the next deploy updates {image} from its registry; `pull_policy: missing` keeps it");
+        let update = |image| format!("the next deploy updates {image} from its registry, because of its `pull_policy`");
         let stays = |it: &Container| format!("{} is no active service of the file, and stays as it is", it.name);
         outdated.into_iter().map(update).chain(self.others.iter().map(stays)).collect()
     }

@@ -63,7 +63,7 @@ mod tests {
     fn older_image_of_the_home_is_kept_with_a_note() {
         let (image, notes, _) = keep(Some(Resolved::Digest("sha256:16".into())));
         assert_eq!(image, "app:latest@sha256:16");
-        assert!(notes.concat().contains("to update it, deploy again"), "{notes:?}");
+        assert!(notes.concat().contains("`--pull always` updates it"), "{notes:?}");
     }
 
     #[test]

@@ -438,7 +438,7 @@ impl fmt::Display for Note {
             }
             Self::ImageKept { image, node } => write!(
                 f,
-                "the data on {node} keeps that host's {image}, and not the registry's; to update it, deploy again"
+                "the data on {node} keeps that host's {image}, not the registry's; `--pull always` updates it"
             ),
             Self::ImageNotKept { image, node } => {
                 write!(f, "{node} did not say which image {image} it has, so the registry's may migrate the data there")

@@ -1,0 +1,113 @@
+//! Compares an image of the local engine with the revisions of a stack, so that a deploy ships only what is new.
+
+use dunlin_api::ListRollouts;
+use dunlin_core::images::Reference;
+use dunlin_core::images::stored::store_name;
+use dunlin_core::images::uploads::is_upload_of;
+use dunlin_core::query::RolloutRow;
+
+use super::engine;
+use crate::client::Client;
+use crate::failure::Failure;
+
+/// The services of a stack that run an image of one name.
+#[derive(Debug, Default)]
+pub(in crate::command) struct Usage(Vec<User>);
+
+#[derive(Debug)]
+struct User {
+    /// The digest that it runs. None if each node runs the image that it has under the tag.
+    digest: Option<String>,
+    /// The digests of all its known revisions.
+    known: Vec<String>,
+    /// True if the local engine has got its image since the service was last deployed or rolled back.
+    is_outdated: bool,
+}
+
+impl Usage {
+    pub(in crate::command) fn fetch(client: &Client, stack: &str, image: &str) -> Result<Self, Failure> {
+        let changed_ms = engine::inspect(image).ok().and_then(|local| local.changed_ms);
+        Ok(Self::new(&client.get(ListRollouts)?, stack, image, changed_ms))
+    }
+
+    fn new(rows: &[RolloutRow], stack: &str, image: &str, changed_ms: Option<u64>) -> Self {
+        let Ok(wanted) = store_name(image) else { return Self::default() };
+        let mut users = Vec::new();
+        for row in rows.iter().filter(|row| row.service.split('/').next() == Some(stack)) {
+            let Some(current) = row.revisions.iter().find(|it| it.revision == row.revision) else { continue };
+            if store_name(&current.workload).is_ok_and(|name| is_upload_of(&name, &wanted)) {
+                users.push(User {
+                    digest: current.digest.clone(),
+                    known: row.revisions.iter().filter_map(|it| it.digest.clone()).collect(),
+                    is_outdated: changed_ms.is_none_or(|changed_ms| changed_ms > current.at_ms),
+                });
+            }
+        }
+        Self(users)
+    }
+
+    /// True if a service runs an image of this name, from anywhere.
+    pub(in crate::command) fn is_deployed(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// True if a service runs the local image by its tag. A push would replace its containers, and change nothing in
+    /// them.
+    pub(super) fn runs_by_tag(&self) -> bool {
+        self.0.iter().any(|user| user.digest.is_none() && !user.is_outdated)
+    }
+
+    /// True if a service runs one of these digests.
+    pub(super) fn runs_any(&self, digests: &[String]) -> bool {
+        self.0.iter().any(|user| user.digest.as_ref().is_some_and(|digest| digests.contains(digest)))
+    }
+
+    /// True if a service runs a digest from before the local image was made.
+    pub(super) fn has_older_digest(&self) -> bool {
+        self.0.iter().any(|user| user.digest.is_some() && user.is_outdated)
+    }
+
+    /// True if a service has run this upload of the local image and has left it, as in a rollback.
+    pub(in crate::command) fn has_left(&self, upload: &str) -> bool {
+        let Some(digest) = Reference::parse(upload).digest else { return false };
+        let has_run = |user: &User| user.known.iter().any(|known| known == digest);
+        self.0.iter().any(|user| !user.is_outdated && user.digest.as_deref() != Some(digest) && has_run(user))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_core::query::RevisionRow;
+
+    use super::*;
+
+    /// The use of a local image `app` from `changed_ms`, by a service that has run the first of these digests since 10.
+    fn find_usage(digests: &[Option<&str>], changed_ms: u64) -> Usage {
+        let describe = |(index, digest): (usize, &Option<&str>)| RevisionRow {
+            revision: index.to_string(),
+            at_ms: 10,
+            workload: "app:latest".to_owned(),
+            digest: digest.map(str::to_owned),
+            ..RevisionRow::default()
+        };
+        let revisions = digests.iter().enumerate().map(describe).collect();
+        let row = RolloutRow { service: "shop/web".into(), revision: "0".into(), revisions, ..RolloutRow::default() };
+        Usage::new(&[row], "shop", "app", Some(changed_ms))
+    }
+
+    #[test]
+    fn image_runs_by_its_tag_until_it_is_built_again() {
+        assert!(find_usage(&[None], 5).runs_by_tag());
+        assert!(!find_usage(&[None], 15).runs_by_tag());
+        assert!(!find_usage(&[Some("sha256:01")], 5).runs_by_tag());
+    }
+
+    #[test]
+    fn upload_that_was_rolled_back_counts_as_left_until_it_is_tagged_again() {
+        let digests = [Some("sha256:01"), Some("sha256:02")];
+        assert!(find_usage(&digests, 5).has_left("dunlin.invalid/app:latest@sha256:02"));
+        assert!(!find_usage(&digests, 15).has_left("dunlin.invalid/app:latest@sha256:02"));
+        assert!(!find_usage(&digests, 5).has_left("dunlin.invalid/app:latest@sha256:01"));
+        assert!(!find_usage(&digests, 5).has_left("dunlin.invalid/app:latest@sha256:03"));
+    }
+}
