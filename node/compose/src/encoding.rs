@@ -27,7 +27,9 @@ impl EncodingError {
         match self {
             Self::NotUtf8(_) => "save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8",
             Self::BrokenUtf16(_) => "correct that line, and save the file as UTF-8",
-            Self::Nul(_) => "save the file as UTF-8, or convert it, as with iconv -f UTF-16LE -t UTF-8",
+            Self::Nul(_) => {
+                "save the file as UTF-8, or convert it from its encoding, as with iconv -f UTF-16LE -t UTF-8"
+            }
         }
     }
 }

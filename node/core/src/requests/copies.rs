@@ -173,6 +173,10 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
     }
 
     let (batch, mut warnings) = order_promotion(cluster, asked, wall)?;
+    if cluster.gossip.refuses(from) {
+        let home = home_name(view, from);
+        warnings.push(format!("{home} is refused as too old; if it runs, all writes since the copy are set aside"));
+    }
     let tied = view.data_set(from, [volume].into_iter()).members;
     for cache in tied.keys().filter(|name| *to != from && view.is_expendable(name)) {
         let home = home_name(view, from);

@@ -103,6 +103,16 @@ stories! {
         story.settle("60s", [])
     }}
 
+    /// It still runs its services, so a promotion would fork their data.
+    problem_of_data_on_an_old_home_advises_to_replace_its_binary {{
+        let story = restart_with(start_old(DataOrder::Protect).at("60s"), HostFault::InstallNewRelease, &[1, 2]);
+
+        let world = story.at("100s").run_so_far();
+        let problems = query::problems(node(&world, 1), Wall(0));
+        let down = problems.iter().find(|row| row.reason == ProblemReason::HomeDown.code());
+        require(down.is_some_and(|row| row.remedy.contains("replace the binary")), "the remedy is its upgrade")
+    }}
+
     old_home_that_returns_after_a_takeover_writes_nothing fails_with OldPeerAccepted, OldPeerCutOff {
         bring_home_back(lose_home_to_takeover(), &[1, 2])
     }

@@ -111,6 +111,11 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             Some(of_all(ProblemReason::HomeDown, text, &remedy))
         }
         _ if !view.is_up(group.home) && group.standby == Some(group.home) => None,
+        _ if !view.is_up(group.home) && node.gossip().refuses(group.home) => {
+            let text = format!("is on {home}, whose dunlin is too old; its services may run there without a copy");
+            let remedy = format!("dunlin events # replace the binary on {home}, and promote only if that host is lost");
+            Some(of_all(ProblemReason::HomeDown, text, &remedy))
+        }
         CopyState::Copying if !view.is_up(group.home) => {
             let text = if group.members.keys().any(|it| view.is_just_rolled_back(it)) {
                 format!("is on {home}, which went down during a rollback; {standby} is its standby")
