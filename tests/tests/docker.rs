@@ -23,7 +23,7 @@ const STACK: &str = r#"
 services:
   web:
     image: ${IMAGE}
-    command: [/bin/sh, -c, "echo serving $$DUNLIN_REPLICA; echo $$GREETING > /tmp/index.html; exec httpd -f -p $$PORT -h /tmp"]
+    command: [/bin/sh, -c, "echo serving $$DUNLIN_REPLICA; echo $$GREETING > /tmp/index.html; exec httpd -f -p 8080 -h /tmp"]
     environment:
       GREETING: hello from a container
     ports:

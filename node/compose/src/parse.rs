@@ -279,7 +279,9 @@ fn read_services(
     fields::set_docker_views(services, &mut found, log);
     fields::link_peers(services, &mut found, log);
     fields::mark_together(&mut found);
+    let port_requests = fields::take_port_requests(&mut found);
     pre_start::mark_jobs(services, &mut found);
+    fields::apply_compose_defaults(&mut found, &port_requests);
     let (_, _, order, _) = given;
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.

@@ -19,7 +19,7 @@ use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
 use crate::allocation::{OwnAllocation, OwnAllocations, RunEnd};
-use crate::contract::{Adopted, ClaimEvent, DriverCommand, NodeConfig, NodeEvent, Output, Outputs};
+use crate::contract::{Adopted, ClaimEvent, DriverCommand, Exit, NodeConfig, NodeEvent, Output, Outputs};
 use crate::data::homes::VolumeHomes;
 use crate::dns_names::Names;
 use crate::engine::Node;
@@ -303,6 +303,14 @@ impl Node {
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
             return;
         }
+
+        // A migration whose container is gone has had its try.
+        let has_started = matches!(record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+        let found = found.or_else(|| {
+            let attempt = record.restarts + 1;
+            let lost = Adopted { alloc: id, attempt, instance: None, exit: Some(Exit::Lost), network_address: None };
+            (has_started && self.view.has_one_try(&record.replica.service)).then_some(lost)
+        });
 
         let was_ready = record.ready_once || failure::was_ready_at(self.snapshot(), &record.replica, record.revision);
         let mut own = OwnAllocation::restore(&self.view, record, found.as_ref(), was_ready, now);

@@ -1,4 +1,4 @@
-//! Tests an image whose inner server reads `PORT`, behind another server on the published port.
+//! Tests `x-dunlin.port_variable`.
 
 use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::wait::until;
@@ -9,14 +9,14 @@ const STACK: &str = r#"
 services:
   app:
     image: ${IMAGE}
-    command: [/bin/sh, -c, "httpd -p 7575; httpd -p $${PORT:-3000} && echo serves $${PORT:-3000}; exec sleep 600"]
+    command: [/bin/sh, -c, "echo PORT is $${PORT:-unset}; exec sleep 600"]
     stop_signal: SIGKILL
     ports: [{target: 7575}]
 "#;
 
 #[test]
-fn log_with_a_taken_address_names_the_key_that_turns_port_off() {
-    let test = "log_with_a_taken_address_names_the_key_that_turns_port_off";
+fn container_gets_port_only_if_its_file_asks_for_it() {
+    let test = "container_gets_port_only_if_its_file_asks_for_it";
     let Some(fixture) = Fixture::start_with(test, 1, &[]) else { return };
     let compose = STACK.replace("${IMAGE}", &fixture.image.name);
     let deploy = |compose: &str| {
@@ -32,7 +32,7 @@ fn log_with_a_taken_address_names_the_key_that_turns_port_off() {
     };
 
     deploy(&compose);
-    wait_for_log("add `x-dunlin: {port_variable: false}`");
-    deploy(&format!("{compose}x-dunlin: {{port_variable: false}}\n"));
-    wait_for_log("serves 3000");
+    wait_for_log("PORT is unset");
+    deploy(&format!("{compose}x-dunlin: {{port_variable: true}}\n"));
+    wait_for_log("PORT is 7575");
 }

@@ -57,6 +57,7 @@ services:
   migrate:
     image: app:VERSION
     pull_policy: never
+    restart: on-failure
     volumes: ["data:/data"]
     command: [sh, -c, "echo VERSION >>/data/log; sync; echo migrating to VERSION; [ VERSION = 1 ]"]
   web:

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ClusterPort, ContainerOption, Cron, Dependency, DnsPolicy, DockerView, DriverKind, HostIps, Job, PlacementRules,
-    PortRange, Resources, ServiceName, ServiceNetworks,
+    PortRange, Resources, ServiceName, ServiceNetworks, StartCondition,
 };
 use crate::hlc::Hlc;
 use crate::time::Duration;
@@ -140,16 +140,25 @@ pub struct ServiceSpec {
     pub check_overrides: Option<CheckOverrides>,
     /// True if its `expose` is a deploy's guess at the port of its routes.
     pub has_guessed_port: bool,
-    /// Whether its containers get `PORT` and `PORT_<name>`. They do if no file or deploy has chosen.
+    /// Its containers get `PORT` and `PORT_<name>` unless this is false.
     pub port_variable: Option<bool>,
     /// Set for a job that is a step of `pre_start`. It is the hash of the step's service, so that the step runs again
     /// when the file changes that service.
     pub pre_start_for: Option<RevisionId>,
+    /// True if a replica that fails its health check is restarted only while the service has another.
+    pub spares_only_replica: bool,
+    /// True if the replicas of earlier revisions stop before a job starts for which this revision waits.
+    pub stops_for_jobs: bool,
 }
 
 impl ServiceSpec {
     /// The longest `copy_pause`. It is below the 30 s for which a health check waits for the start of its command.
     pub const MAX_COPY_PAUSE: Duration = Duration::from_secs(20);
+
+    /// The jobs of its stack for whose completion it waits.
+    pub fn awaited_jobs(&self) -> impl Iterator<Item = &ServiceName> {
+        self.depends_on.iter().filter(|it| it.until == StartCondition::Finished).map(|it| &it.service)
+    }
 
     /// A specification with only a workload: no constraints, unlimited restarts and the default reservation. Tests,
     /// benchmarks and simulated services use it as a base. The Compose parser has its own defaults.
@@ -199,6 +208,8 @@ impl ServiceSpec {
             has_guessed_port: false,
             port_variable: None,
             pre_start_for: None,
+            spares_only_replica: false,
+            stops_for_jobs: false,
         }
     }
 }

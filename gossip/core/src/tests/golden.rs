@@ -1095,6 +1095,12 @@ fn rule_for_the_port_of_routes_keeps_its_bytes() {
 }
 
 #[test]
+fn rules_for_checks_and_jobs_keep_their_bytes() {
+    extends(&hello(), &[], |s| s.spares_only_replica = true, "eeeeef010d0101");
+    extends(&hello(), &[], |s| s.stops_for_jobs = true, "eeeeef010e0101");
+}
+
+#[test]
 fn shared_names_keep_their_bytes() {
     let stack = StackName::new("b").unwrap();
     extends(&hello(), &[], |s| s.shared_names = vec![("a".into(), stack.clone())], "eeeeef010c050101610162");

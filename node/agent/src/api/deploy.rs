@@ -20,7 +20,7 @@ use dunlin_core::query::ask;
 use dunlin_core::requests::access::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::requests::copies::check_found_homes;
 use dunlin_core::requests::move_in;
-use dunlin_core::{Node, images, port_variable};
+use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RolloutPolicy, Service, ServiceKey, ServiceName, StackName};
@@ -363,11 +363,7 @@ async fn decide(
     options.keep_counts(&mut services, |name| Some(cluster.in_force.get(name)?.mode));
     // A port at a floating address ties its service to no host, which matters for the place of its data.
     let name = stack.clone();
-    let origin = options.clone();
     let resolve = move |node: &Node| {
-        if is_moving_in || node.view().moved_in_on(&name, &origin).is_some() {
-            port_variable::turn_off(&mut services);
-        }
         cluster_ports::resolve(node.view(), &name, &mut services);
         services
     };

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::pulls::{self, Marks};
 use super::wait::{Deadline, StackWait};
-use super::{CommandResult, build, image, local_paths, locations, port_hint, project, rollback, secret, volume, write};
+use super::{CommandResult, build, image, local_paths, locations, project, rollback, secret, volume, write};
 use crate::args::{BuildFlags, Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -47,7 +47,6 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     }
     let waited = stack_wait.map_or(Ok(()), |stack_wait| stack_wait.wait(client, &written, &mut deadline));
     if args.wait {
-        port_hint::show_stack(client, &stack);
         rollback::print_advice(client, &stack, &written, waited.is_err());
     }
     if args.wait && waited.is_ok() {

@@ -158,8 +158,7 @@ fn read_excerpt(client: &Client, Source { id, replica, node }: &Source) -> Optio
     let stream = client.stream(logs).ok()?;
     let mut output = Vec::new();
     stream.take(MAX_BYTES).read_to_end(&mut output).ok()?;
-    let hint = super::port_hint::find(client, replica, &output).map(|hint| format!("\n{hint}")).unwrap_or_default();
-    (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}{hint}", indent(&output)))
+    (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}", indent(&output)))
 }
 
 /// The last lines that an allocation wrote until a time, indented. None if there are none, or they take too long.

@@ -24,10 +24,10 @@ use lines::LogTime;
 use merge::{Merger, Progress};
 use reader::{LogReader, LogStream};
 
+use super::CommandResult;
 use super::listing::matches;
 use super::output::newest;
 use super::watch::{TICK, Watch};
-use super::{CommandResult, port_hint};
 use crate::args::Logs;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -270,15 +270,10 @@ impl ReplicaLog {
     fn forward(&mut self, mut stream: LogStream) -> Result<(), Failure> {
         loop {
             let mut lacks_time = false;
-            let mut hint = None;
             let has_more = self.reader.read(&mut stream, |time, frame| {
                 lacks_time |= time.written_ns.is_none();
                 self.formatter.push(time, frame);
-                hint = hint.take().or_else(|| port_hint::find(&self.client, &self.source.replica, frame.payload));
             });
-            if let Some(hint) = hint {
-                self.formatter.add(Item::Note(hint));
-            }
             if lacks_time && self.reader.has_range() && !std::mem::replace(&mut self.has_warned, true) {
                 let replica = &self.source.replica;
                 let text = format!("warning: output of {replica} has no times, so --since and --until do not limit it");

@@ -36,7 +36,6 @@ mod node_edit;
 mod notify;
 mod output;
 mod placement;
-mod port_hint;
 mod problems;
 pub(crate) mod project;
 mod public_zone;

@@ -51,6 +51,8 @@ fn list_fields(stack: &StackName, definition: Definition<'_>) -> BTreeMap<String
     }
     fields.insert(RESTARTED.to_string(), spec.restarted_ms.into());
     fields.insert("default port of routes".to_string(), spec.routes_to_lowest_port.into());
+    fields.insert("restart when unhealthy".to_string(), (!spec.spares_only_replica).into());
+    fields.insert("stop before its jobs".to_string(), spec.stops_for_jobs.into());
     let mut add_file = |path: &str, hash: u64| {
         let name = path.trim_prefix(FILES).trim_end_matches('/');
         // A file such as `command` must not hide the key of that name.

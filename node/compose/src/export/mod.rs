@@ -16,9 +16,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 pub use diff::{RESTARTED, changed_fields};
-use dunlin_core::TOGETHER;
 use dunlin_core::docker::{EXPOSE_LABEL, cluster_socket_constraint};
 use dunlin_core::images::WRITTEN_LABEL;
+use dunlin_core::{TOGETHER, port_variable};
 use dunlin_gossip::model::{
     CheckOverrides, DockerView, FileTree, HealthCheck, Probe, ProtectionLevel, RolloutPolicy, Service, ServiceName,
     ServiceSpec, StackName, StartCondition, VolumeName, Workload,
@@ -163,7 +163,7 @@ fn write_service(definition: &Definition<'_>, project: &mut Project<'_>) -> Mapp
     if let Some(overrides) = spec.check_overrides {
         write_check_overrides(overrides, &mut out);
     }
-    out.set_unless("x-dunlin.port_variable", spec.port_variable, None);
+    write_port_variable(spec, &mut out);
     write_labels(spec, &mut out);
     write_dependencies(spec, &mut out);
     write_docker_view(spec, &mut out);
@@ -171,6 +171,14 @@ fn write_service(definition: &Definition<'_>, project: &mut Project<'_>) -> Mapp
     network::write_networks(spec, project, &mut out);
     scheduling::write(definition, &default, &mut out);
     out
+}
+
+fn write_port_variable(spec: &ServiceSpec, out: &mut Mapping) {
+    if spec.workload.image().is_some() && !spec.ports.is_empty() {
+        out.put("x-dunlin.port_variable", !port_variable::is_off(spec));
+    } else {
+        out.set_unless("x-dunlin.port_variable", spec.port_variable, None);
+    }
 }
 
 fn write_health(check: &HealthCheck, out: &mut Mapping) {

@@ -13,10 +13,12 @@ use crate::schema::{self, Fields};
 const REMEDY: &str = "remove it, or write deploy.mode: replicated-job";
 
 /// Fills in a job from `x-dunlin.job` and the restart policy, and reports the keys that do not apply to jobs.
+/// `is_migration` is true for a container whose completion another service awaits.
 pub(super) fn job(
     service: &Fields<'_>,
     fields: Option<&Fields<'_>>,
     dunlin: Option<&Fields<'_>>,
+    is_migration: bool,
     deploy: &mut Deploy,
     log: &mut Log<'_>,
 ) {
@@ -50,8 +52,11 @@ pub(super) fn job(
         deploy.restart.condition = RestartCondition::OnFailure;
     }
     let attempts = deploy.restart.max_attempts.take();
+    let has_policy = service.get("restart").is_some() || policy.is_some();
     job.backoff_limit = match deploy.restart.condition {
         RestartCondition::None => 0,
+        // The condition stays, because a new revision would run a migration again that has completed.
+        _ if is_migration && !has_policy => 0,
         RestartCondition::OnFailure | RestartCondition::Any => attempts.unwrap_or_else(|| Job::default().backoff_limit),
     };
     let Some(fields) = stated.and_then(|v| Fields::read(&schema::JOB, v, log)) else { return };

@@ -82,8 +82,9 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     let mut places = RulePlaces::default();
     let (mut placing, more) = placement::read(&fields, dunlin_fields.as_ref(), workload.as_mut(), &mut places, log);
     let cron = dunlin_fields.as_ref().and_then(|f| f.get("schedule")).map(|v| schedule::schedule(v, log));
-    let mut deploy = deploy::deploy(&fields, cron, order.is_awaited_to_end(member.name), log);
-    job::job(&fields, deploy_fields.as_ref(), dunlin_fields.as_ref(), &mut deploy, log);
+    let is_awaited = order.is_awaited_to_end(member.name);
+    let mut deploy = deploy::deploy(&fields, cron, is_awaited, log);
+    job::job(&fields, deploy_fields.as_ref(), dunlin_fields.as_ref(), is_awaited && !context.is_exec, &mut deploy, log);
     reserve_pids(&mut placing.further.pids, deploy.demand.pids_limit, dunlin_fields.as_ref(), log);
     let (port_ranges, local_ports) = ranges_and_local_ports(&ports);
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));

@@ -197,3 +197,11 @@ fn process_accepts_user_and_refuses_container_keys() {
         ),
     ]);
 }
+
+#[test]
+fn only_a_compose_check_without_autoheal_spares_the_only_replica() {
+    assert!(image("healthcheck: {test: x}").spec.spares_only_replica);
+    assert!(!image("healthcheck: {test: x}\nlabels: [autoheal=true]").spec.spares_only_replica);
+    assert!(!image("ports: [80]\nx-dunlin: {healthcheck: {tcp: {port: 80}}}").spec.spares_only_replica);
+    assert!(!image("").spec.spares_only_replica);
+}

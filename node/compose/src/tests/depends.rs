@@ -126,8 +126,10 @@ fn awaited_file(keys: &str) -> String {
 #[test]
 fn service_awaited_to_complete_becomes_job() {
     let mode = |keys: &str| of(&parse_ok(&awaited_file(keys)), "s").mode;
-    assert_eq!(mode(""), Mode::Job(Job::default()));
-    assert_eq!(mode("deploy: {replicas: 2}"), Mode::Job(Job { completions: 2, ..Job::default() }));
+    assert_eq!(mode(""), Mode::Job(Job { backoff_limit: 0, ..Job::default() }));
+    assert_eq!(mode("deploy: {replicas: 2}"), Mode::Job(Job { completions: 2, backoff_limit: 0, ..Job::default() }));
+    assert_eq!(mode("restart: on-failure"), Mode::Job(Job::default()));
+    assert_eq!(mode("x-dunlin: {job: {backoff_limit: 2}}"), Mode::Job(Job { backoff_limit: 2, ..Job::default() }));
     assert_eq!(mode("restart: 'no'"), Mode::Job(Job { backoff_limit: 0, ..Job::default() }));
     let ends = "deploy: {mode: replicated, restart_policy: {condition: none}}";
     assert_eq!(mode(ends), Mode::Job(Job { backoff_limit: 0, ..Job::default() }), "that is Compose's default");
@@ -171,4 +173,18 @@ fn examples_in_rollout_howto_are_valid() {
     let files = page.split("```yaml\n").skip(1).map(|rest| parse_ok(rest.split("```").next().expect("its end")));
     let waits = files.filter(|file| file.services.values().any(|service| !service.spec.depends_on.is_empty()));
     assert_eq!(waits.count(), 1, "the one about migrations");
+}
+
+#[test]
+fn container_stops_for_its_jobs_unless_its_file_says_how_to_update_it() {
+    let stops = |keys: &str| {
+        let waits = "depends_on: {job: {condition: service_completed_successfully}}";
+        let project = parse_ok(&format!("services: {{job: {{image: j}}, s: {{{waits}, {keys}}}}}"));
+        of(&project, "s").spec.stops_for_jobs
+    };
+    assert!(stops("image: i"));
+    assert!(!stops("image: i, deploy: {update_config: {parallelism: 1}}"));
+    assert!(!stops("image: i, deploy: {replicas: 2}, x-dunlin: {canary: {count: 1}}"));
+    assert!(!stops("command: c"));
+    assert!(!of(&parse_ok(&file_with("[db]")), "s").spec.stops_for_jobs);
 }

@@ -278,13 +278,20 @@ fn ports_that_replicas_can_share_cause_no_contradiction() {
 fn port_variable_of_a_service_wins_over_that_of_the_file() {
     let project = parse_ok(
         "x-dunlin: {port_variable: false}
-services: {a: {image: i}, b: {image: i, x-dunlin: {port_variable: true}}, c: {command: i}}",
+services: {a: {image: i}, b: {image: i, ports: [80], x-dunlin: {port_variable: true}}, c: {command: i}}",
     );
     let choices = project.services.values().map(|service| service.spec.port_variable);
-    assert_eq!(Vec::from_iter(choices), [Some(false), Some(true), None]);
+    assert_eq!(Vec::from_iter(choices), [Some(false), None, None]);
     assert!(image("").spec.labels.is_empty());
     check_process(&[(
         "x-dunlin: {port_variable: false}",
         &["4:31: services.s.x-dunlin.port_variable: a host process"],
     )]);
+}
+
+#[test]
+fn container_with_ports_gets_port_variables_only_if_it_asks() {
+    assert_eq!(image("ports: [80]").spec.port_variable, Some(false));
+    assert_eq!(image("ports: [80]\nx-dunlin: {port_variable: true}").spec.port_variable, None);
+    assert_eq!(image("").spec.port_variable, None);
 }

@@ -86,7 +86,7 @@ fn list_admin_settings(stack: &StackName, spec: &ServiceSpec) -> BTreeSet<&'stat
         health: _, restart: _, stop: _, reservation: _, limits: _, prefer: _, pids_limit: _, firm_cpu: _,
         firm_memory: _, naming: _, depends_on: _, restarted_ms: _, caches: _, autoscale: _, cluster_ports: _,
         host_paths: _, copy_pause: _, routes_to_lowest_port: _, check_overrides: _, has_guessed_port: _,
-        port_variable: _, pre_start_for: _,
+        port_variable: _, pre_start_for: _, spares_only_replica: _, stops_for_jobs: _,
         // The node overwrites this one.
         shared_names: _,
     } = spec;

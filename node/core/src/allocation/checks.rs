@@ -12,6 +12,7 @@ use dunlin_gossip::time::{Duration, Instant};
 
 use super::{AddressState, Health, OwnAllocation};
 use crate::contract::{ContainerFacts, ImageCheck};
+use crate::view::View;
 
 /// The pause between two connections to the ports of a first start.
 const PORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,6 +72,17 @@ impl OwnAllocation {
     pub(crate) fn is_checked_by_engine(&self) -> bool {
         let is_command = self.check().is_some_and(|(check, _)| matches!(check.probe, Probe::Command(_)));
         is_command && self.spec().is_some_and(|spec| matches!(spec.workload, Workload::Docker(_)))
+    }
+
+    /// True if a failing check does not restart it. It may only be busy, and no other replica could do its work.
+    pub(super) fn is_spared(&self, view: &View) -> bool {
+        let replica = &self.record.replica;
+        if view.has_one_try(&replica.service) {
+            return true;
+        }
+        let mut others = view.of_service(&replica.service).filter(|(.., other)| other.replica.slot != replica.slot);
+        self.spec().is_some_and(|spec| spec.spares_only_replica)
+            && !others.any(|(node, _, other)| other.phase.is_live() && view.is_up(node))
     }
 
     /// Keeps the driver's facts about the current run.

@@ -54,7 +54,8 @@ impl OwnAllocations {
         if is_guard_kill {
             own.record.detail = AllocationEvent::Fenced.to_string();
         }
-        if is_guard_kill || matches!(own.stop.cause(), Some(Cause::Address | Cause::Fenced)) {
+        let is_blameless = is_guard_kill || matches!(own.stop.cause(), Some(Cause::Address | Cause::Fenced));
+        if is_blameless && !call.view.has_one_try(&own.record.replica.service) {
             self.restart_at_once(call, id);
         } else {
             self.follow_restart_policy(call, id, end.exit, end.at);

@@ -13,7 +13,7 @@ use super::run::RESEND;
 use super::state::{Next, Trigger, next};
 use super::stop_state::{Cause, Grace, StopEvent};
 use super::uptime::MIN_UPTIME;
-use super::{Call, OwnAllocation, OwnAllocations, Urgency};
+use super::{Call, Effect, OwnAllocation, OwnAllocations, Urgency};
 use crate::contract::{AllocationEvent, ClaimEvent, DriverCommand};
 use crate::text::node_name;
 use crate::view::View;
@@ -88,6 +88,9 @@ impl OwnAllocations {
                 own.health = None;
                 own.end_pull();
                 own.resends = 0;
+                if call.view.has_one_try(&replica.service) {
+                    call.effects.push(Effect::Finished);
+                }
                 self.publish(call, id, Urgency::Now);
                 self.send_stop_after(call, id, linger, grace);
             }

@@ -48,7 +48,7 @@ impl OwnAllocations {
         let has_paused_neighbour = self.has_paused_neighbour(id);
         let Some(own) = self.map.get_mut(&id) else { return };
         if own.record.phase == Phase::Unhealthy && own.restart_due().is_some_and(|at| at <= now) {
-            if has_paused_neighbour || own.host_fault(&call.config.header).is_some() {
+            if has_paused_neighbour || own.is_spared(call.view) || own.host_fault(&call.config.header).is_some() {
                 own.unhealthy_since = Some(now);
             } else {
                 self.interrupt(call, id, Cause::Unhealthy);

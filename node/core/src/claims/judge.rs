@@ -85,6 +85,9 @@ impl Scheduler {
         if has_ended(record) && (is_current || cluster.view.unmet_dependency(&replica.service).is_some()) {
             return Judgement::Keep;
         }
+        if !is_current && cluster.view.is_stopped_for_migration(&replica.service) {
+            return wait_for_image(cluster, own, current, false).unwrap_or_else(|| stop("makes way for its migration"));
+        }
         if let Some(misfit) = cluster.cannot_stay(replica, binding_spec(own, current)) {
             return Judgement::Stop(misfit.to_string());
         }
@@ -207,8 +210,11 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, current: &InForce) -> O
     current.service.mode.job()?;
     let view = cluster.view;
     let service = &record.replica.service;
-    let finished =
-        || view.finish(&record.replica).map(|end| Judgement::Stop(format!("{:?} has finished it", end.node)));
+    let finished = || {
+        // A peer that counted this node as lost has recorded this very run as failed. It may still succeed.
+        let end = view.finish(&record.replica).filter(|end| (end.node, end.epoch) != (cluster.me, record.epoch))?;
+        Some(Judgement::Stop(format!("{:?} has finished it", end.node)))
+    };
     let Slot::Run(due, _) = record.replica.slot else {
         if record.revision != current.revision || !view.is_current_run(record) {
             return Some(stop("its job has begun anew"));
@@ -254,7 +260,8 @@ fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current:
             let written = cluster.gossip.state().value(&RecordId::allocation(node, other_id));
             let boot = written.and_then(|record| Some(record.author()?.generation));
             let is_current = boot >= cluster.gossip.member_generation(node);
-            decide_by_entry(view, &record.replica, &mine, &theirs, other.ready && is_current, prefer)
+            view.is_earlier_try(record, other)
+                .or_else(|| decide_by_entry(view, &record.replica, &mine, &theirs, other.ready && is_current, prefer))
                 .unwrap_or_else(|| rules::yields(&mine, record.phase, &theirs, other.phase, prefer))
         };
         if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {

@@ -126,6 +126,13 @@ impl Scheduler {
         old.for_each(|replica| self.mark(replica.clone()));
     }
 
+    /// Marks the own allocations that have to stop because a job has been claimed.
+    pub(crate) fn mark_dependents_of_job(&mut self, cluster: Snapshot<'_>, job: &ServiceKey) {
+        if cluster.view.services().get(job).is_some_and(|current| current.service.mode.job().is_some()) {
+            self.mark_all_outdated(cluster, |service| cluster.view.is_stopped_for_migration(service));
+        }
+    }
+
     /// Marks the own allocations that run an old revision of any selected service.
     pub(crate) fn mark_all_outdated(&mut self, cluster: Snapshot<'_>, is_selected: impl Fn(&ServiceKey) -> bool) {
         let is_old = |own: &&OwnAllocation| {

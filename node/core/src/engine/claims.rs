@@ -108,6 +108,11 @@ impl Node {
         if self.mover.bars(self.snapshot(), &replica.service, spec) {
             return None;
         }
+        if self.view.find_spent_try(replica).is_some() {
+            self.jobs.spent.insert(replica.clone());
+            self.jobs.schedule_check(now);
+            return None;
+        }
         let mut admitted = claim.admit(self.snapshot(), wall);
         if matches!(admitted, Err(AdmitError::NoRoom)) {
             // Learnt reservations must not make a replica wait.
@@ -126,6 +131,7 @@ impl Node {
         self.scheduler.on_allocation(&self.view, None, Some(&own.record), now);
         self.owned.insert(id, own);
         self.owned.stage_allocation(self.me, id);
+        self.scheduler.mark_dependents_of_job(snapshot!(self), &replica.service);
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.mark(&replica.service);
         }

@@ -1,12 +1,16 @@
 //! Records that an own slot of a job has finished, and opens the next slots.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Job, Mode, Phase, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, SlotResult, StackName,
+    AllocId, Allocation, Job, Mode, Phase, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, SlotResult,
+    StackName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -16,6 +20,7 @@ use crate::allocation::OwnAllocation;
 use crate::contract::{AllocationEvent, DesiredEvent};
 use crate::jobs::SWEEP_DELAY;
 use crate::snapshot::Batch;
+use crate::view::View;
 
 /// The most finish records that one batch writes or deletes.
 const SLICE: usize = 128;
@@ -24,6 +29,18 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The shortest and longest pause between a finish and the next slot's turn. The pause lets all nodes learn that the
 /// claim has ended. Before that, nodes would plan the next slot differently, and several would start it.
 const OPENING_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// True if an own slot gets no further run: it has ended, or its only try is being stopped and no duplicate goes on.
+fn has_ended(view: &View, own: &OwnAllocation) -> bool {
+    let record = &own.record;
+    match record.phase {
+        Phase::Exited | Phase::Failed => true,
+        Phase::Stopping if record.endpoint.is_some() && view.has_one_try(&record.replica.service) => {
+            !view.of_replica(&record.replica).any(|(node, _, other)| other.phase.is_live() && view.is_up(node))
+        }
+        _ => false,
+    }
+}
 
 impl Node {
     /// Handles a finish record that was written or deleted.
@@ -98,12 +115,17 @@ impl Node {
     fn publish_finishes(&mut self, now: Instant, wall: Wall) {
         let owned = &self.owned;
         self.jobs.reported.retain(|id| owned.get(id).is_some());
-        let ended = owned.iter().filter(|(id, own)| {
-            matches!(own.record.phase, Phase::Exited | Phase::Failed) && !self.jobs.reported.contains(*id)
-        });
-        let offset = self.gossip.clock_offset().unwrap_or(0);
-        let due: Vec<(AllocId, SlotResult)> =
-            ended.filter_map(|(id, own)| Some((*id, self.finish_record(own, wall, offset)?))).take(SLICE).collect();
+        let spent = core::mem::take(&mut self.jobs.spent);
+        let ended = owned.iter().filter(|(id, own)| has_ended(&self.view, own) && !self.jobs.reported.contains(*id));
+        let ended = ended.map(|(id, own)| (*id, self.me, &own.record, own.code));
+        let tries = spent.iter().filter_map(|replica| self.view.find_spent_try(replica));
+        let lost = tries.filter(|(node, _)| !self.view.is_up(*node));
+        let lost = lost.map(|(node, record)| (AllocId::of(&record.replica, record.epoch, node), node, record, None));
+
+        let finishes = ended.chain(lost);
+        let finishes =
+            finishes.filter_map(|(id, node, record, code)| Some((id, self.finish_record(node, record, code, wall)?)));
+        let due: Vec<(AllocId, SlotResult)> = finishes.take(SLICE).collect();
         if due.is_empty() || planted(Bug::EndUntold) {
             return;
         }
@@ -120,10 +142,8 @@ impl Node {
         }
     }
 
-    /// The finish record for an own claim that has ended. None if the finish is already known or no longer relevant.
-    /// `offset` is how many milliseconds the cluster's median clock is ahead of this node's.
-    fn finish_record(&self, own: &OwnAllocation, wall: Wall, offset: i64) -> Option<SlotResult> {
-        let record = &own.record;
+    /// The finish record for a claim of `node`. None if the finish is already known or no longer relevant.
+    fn finish_record(&self, node: NodeId, record: &Allocation, code: Option<i32>, wall: Wall) -> Option<SlotResult> {
         let current = self.view.wanted(&record.replica)?;
         current.service.mode.job()?;
         let succeeded = record.phase == Phase::Exited;
@@ -133,15 +153,20 @@ impl Node {
             return None;
         }
         // Use the cluster's clock, because other nodes compare these times with cron schedules.
+        let offset = self.gossip.clock_offset().unwrap_or(0);
         let cluster_time = |clock: Wall| Wall(clock.0.saturating_add_signed(offset));
         Some(SlotResult {
             replica: record.replica.clone(),
             revision: record.revision,
             epoch: record.epoch,
             succeeded,
-            node: self.me,
-            code: own.code,
-            detail: record.detail.clone(),
+            node,
+            code,
+            detail: match record.phase {
+                Phase::Exited | Phase::Failed => record.detail.clone(),
+                Phase::Stopping => format!("interrupted: {}", record.detail),
+                _ => "its host was lost, so it may be half done".to_string(),
+            },
             began: cluster_time(record.since),
             at: cluster_time(wall),
         })

@@ -41,6 +41,9 @@ impl Node {
         for service in self.view.release(dependency) {
             self.scheduler.mark_service(snapshot!(self), &service);
         }
+        if let Some(dependency) = dependency {
+            self.scheduler.mark_dependents_of_job(snapshot!(self), dependency);
+        }
     }
 
     /// Records that a replica has failed at a revision, if a rollout targets that revision.

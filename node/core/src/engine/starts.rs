@@ -30,6 +30,7 @@ impl Node {
         let is_held = |spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now);
         let may_start = self.leases.allows_start(self.snapshot(), id, own, now)
             && !awaits_turn
+            && (own.job().is_none() || self.view.find_running_dependent(&own.record.replica.service).is_none())
             && self.owned.has_room_for(id, own, &self.config.header)
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)

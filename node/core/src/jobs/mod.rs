@@ -5,7 +5,8 @@
 //! slot therefore runs at least once, and never again once its finish is known. Two partitioned nodes may both run it,
 //! and then either finish counts.
 //!
-//! This module never records a finish that no node observed, and never starts a slot out of turn.
+//! A migration with one try is the exception: it counts as failed if it is interrupted, or if its node is lost. This
+//! module never records a success that no node observed, and never starts a slot out of turn.
 //!
 //! [`SlotResult`]: dunlin_gossip::model::SlotResult
 
@@ -14,7 +15,7 @@ pub mod one_off;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use dunlin_gossip::model::{AllocId, ServiceKey};
+use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant};
 
 use crate::allocation::earliest;
@@ -30,13 +31,21 @@ pub(crate) struct Jobs {
     pub(crate) reported: BTreeSet<AllocId>,
     /// Jobs with a newly finished slot, and when their next slot may start.
     pub(crate) opening: BTreeMap<ServiceKey, Instant>,
+    /// Slots that this node would have claimed, had another not used up their only try.
+    pub(crate) spent: BTreeSet<ReplicaKey>,
     pub(crate) check_at: Option<Instant>,
     pub(crate) sweep_at: Option<Instant>,
 }
 
 impl Jobs {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { reported: BTreeSet::new(), opening: BTreeMap::new(), check_at: None, sweep_at: Some(now + SWEEP_DELAY) }
+        Self {
+            reported: BTreeSet::new(),
+            opening: BTreeMap::new(),
+            spent: BTreeSet::new(),
+            check_at: None,
+            sweep_at: Some(now + SWEEP_DELAY),
+        }
     }
 
     /// Schedules a check for own slots that have finished.

@@ -23,8 +23,14 @@ pub(super) fn refused_update(node: &Node, at: NodeId, alloc: &Allocation) -> Opt
     Some(format!("waits for its new revision: {refusal}"))
 }
 
-/// A message if a new allocation is pending because the old one is still stopping on its node.
+/// A message if a new allocation is pending because the old one is still stopping on its node, or is a migration that
+/// waits for its dependents to stop.
 pub(super) fn waits_for_old(node: &Node, at: NodeId, alloc: &Allocation) -> Option<String> {
+    if alloc.phase == Phase::Pending
+        && let Some(dependent) = node.view().find_running_dependent(&alloc.replica.service)
+    {
+        return Some(format!("starts once the old {} has stopped", dependent.service));
+    }
     let mut all = node.view().of_replica(&alloc.replica);
     let waits = alloc.phase == Phase::Pending && all.any(|(by, _, old)| by == at && old.phase == Phase::Stopping);
     waits.then(|| "starts once the old one has stopped".into())

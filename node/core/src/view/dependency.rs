@@ -44,8 +44,9 @@ impl View {
 
     /// True if a service waits for a dependency although it is rolled back.
     ///
-    /// A rollback must not wait for services that the new version has broken. But the steps of `pre_start` that go back
-    /// run again, and expect their order. A failed step holds nothing, because an old step may refuse newer data.
+    /// A rollback must not wait for services that the new version has broken. But the steps of `pre_start` and
+    /// the migrations that go back run again, and expect their order. A failed one holds nothing, because it may refuse
+    /// newer data.
     fn holds_in_rollback(&self, service: &ServiceKey, dependency: &Dependency) -> bool {
         let is_step =
             |key: &ServiceKey| self.services.get(key).is_some_and(|it| it.service.spec.pre_start_for.is_some());
@@ -53,7 +54,9 @@ impl View {
         if dependency.until == StartCondition::Finished && self.tally(&first).failed > 0 {
             return false;
         }
-        is_step(service) || (is_step(&first) && self.is_undone(&first))
+        let is_migration = dependency.until == StartCondition::Finished
+            && self.services.get(service).is_some_and(|it| it.service.spec.stops_for_jobs);
+        is_step(service) || ((is_step(&first) || is_migration) && self.is_undone(&first))
     }
 
     /// True if a service has dependencies and its revision in force has no known claim yet.
@@ -72,16 +75,22 @@ impl View {
     }
 
     /// True if a service ignores its dependencies, which happens in two cases:
-    /// - A refusal shows that some node has already started this revision.
+    /// - A refusal shows that some node has already started this revision. That of a service which stops for its jobs
+    ///   does not, because its nodes fetch its image earlier.
     /// - This node is in a first wave. The dependencies may run on nodes that follow later.
     fn skips_dependencies(&self, service: &ServiceKey) -> bool {
-        let Some(current) = self.services.get(service).map(|current| current.revision) else { return false };
+        let Some(current) = self.services.get(service) else { return false };
         let mut refusals = self.refusals_of(service).flat_map(|(_, by)| by.values());
-        refusals.any(|refusal| refusal.revision == current) || self.active_wave(&service.stack).is_some()
+        let has_started = !current.service.spec.stops_for_jobs && refusals.any(|it| it.revision == current.revision);
+        has_started || self.active_wave(&service.stack).is_some()
     }
 
-    /// The previous revision, which a replica runs until its dependencies are met. None for a job, which waits.
+    /// The previous revision, which a replica runs until its dependencies are met. None for a job, which waits, and
+    /// for a service that stops for its migration.
     pub(crate) fn interim_version(&self, replica: &ReplicaKey) -> Option<InForce> {
+        if self.bars_old_version(&replica.service) {
+            return None;
+        }
         self.previous_version(replica).filter(|before| before.service.mode.job().is_none())
     }
 

@@ -27,8 +27,7 @@ const ALLOWED: &[Allowed] = &[
         reason: "a replica learns from them where it runs",
         covers: |difference| {
             let name = difference.aspect.strip_prefix("variable ").unwrap_or_default();
-            let is_added = name.starts_with("DUNLIN_") || name.starts_with("PORT_") || name == "PORT";
-            is_added && difference.only_compose.is_empty()
+            name.starts_with("DUNLIN_") && difference.only_compose.is_empty()
         },
     },
     Allowed {
@@ -89,9 +88,9 @@ const ALLOWED: &[Allowed] = &[
 const NOT_EXERCISED: &[&str] = &[
     "A plain deploy does not find Compose's anonymous volumes",
     "A service that exits is restarted",
-    "A container that stays unhealthy is restarted",
+    "An unhealthy container gets no traffic",
     "An edit to a mounted file arrives with the next deploy.",
-    "Each deploy [follows the tags](update-images.md)",
+    "Images come from the registry, not from your engine.",
     "A service with data waits while its home is down",
     "With failover, a shutdown gives a container 40 s to stop",
     "An `external` network that exists in Docker is not joined.",

@@ -60,6 +60,8 @@ record!(ServiceSpec {
         10 => copy_pause,
         11 => routes_to_lowest_port,
         12 => shared_names,
+        13 => spares_only_replica,
+        14 => stops_for_jobs,
     }
 });
 

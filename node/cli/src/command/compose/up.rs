@@ -47,7 +47,9 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
         let is_forced = |row: &ServiceRow| {
             let is_named = stack.named.is_empty() || is_named(short_name(row));
             let is_wanted = if is_named { args.force_recreate } else { args.always_recreate_deps };
-            is_wanted && !row.is_cron() && row.stopped_replicas.is_none()
+            // The deploy has retried a failed job already, and a restart would interrupt that run.
+            let is_retried = row.is_job() && row.state() == Some(ServiceState::Failed);
+            is_wanted && !is_retried && !row.is_cron() && row.stopped_replicas.is_none()
         };
         before.retain(|row| written.revisions.get(&row.service) == Some(&row.revision));
         before.retain(|row| is_forced(row) || is_asked_for(row) || ended.contains(&row.service));

@@ -33,6 +33,10 @@ impl Turns {
         if current.service.mode.job().is_some() {
             return view.is_open_slot(replica, &current).then_some(current);
         }
+        // Its migration may have converted the data, so the previous revision must not return.
+        if current.service.spec.stops_for_jobs && !view.has_old_replica(&replica.service) {
+            return Some(current);
+        }
         if self.awaits_previous_revision(view, replica, &current, now) {
             return None;
         }

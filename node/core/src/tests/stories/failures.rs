@@ -40,6 +40,27 @@ fn replica_stopped_for_its_health_names_the_failed_check() {
 }
 
 #[test]
+fn unhealthy_replica_that_is_spared_restarts_only_beside_another() {
+    for (replicas, restarts) in [(1, false), (2, true)] {
+        let mut cluster = Cluster::new(1);
+        let mut web = service(replicas);
+        let second = Duration::from_secs(1);
+        let probe = Probe::Tcp { port: "http".to_string() };
+        web.spec.health =
+            Some(HealthCheck { probe, interval: second, timeout: second, retries: 3, start_period: second });
+        web.spec.spares_only_replica = true;
+        cluster.deploy(0, &[("web", web)]);
+        cluster.until("it is up", 5, |f| f.is_up("web", replicas as usize));
+
+        cluster.hosts[0].unhealthy = true;
+        cluster.run(Duration::from_secs(60));
+        assert_eq!(cluster.ps(0)[0].restarts > 0, restarts, "{replicas} replicas");
+        cluster.hosts[0].unhealthy = false;
+        cluster.until("it is well again", 90, |f| f.is_up("web", replicas as usize));
+    }
+}
+
+#[test]
 fn replica_out_of_memory_names_its_limit() {
     let mut cluster = Cluster::new(1);
     let mut web = service(1);

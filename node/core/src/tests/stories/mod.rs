@@ -26,6 +26,7 @@ mod implicit_data;
 mod jobs;
 mod learnt_reservations;
 mod lost_host;
+mod migrations;
 mod move_in;
 mod moves;
 mod network;

@@ -1,10 +1,10 @@
-//! `PORT` stays off once a deploy has turned it off.
+//! The choice of `x-dunlin.port_variable`.
 
 use super::*;
-use crate::port_variable::{choose, is_off};
+use crate::port_variable::choose;
 
-fn with_choice(mut service: Service, is_on: bool) -> Service {
-    choose(&mut service.spec, is_on);
+fn without_variables(mut service: Service) -> Service {
+    choose(&mut service.spec, false);
     service
 }
 
@@ -13,26 +13,21 @@ fn has_port_variables(run: &StartSpec) -> bool {
 }
 
 #[test]
-fn port_variables_stay_off_until_a_file_turns_them_on() {
+fn port_variables_follow_the_last_deploy() {
     let mut cluster = cluster_opening(1, 1);
-    deploy_and_wait(&mut cluster, with_choice(web(1), false), 1);
+    deploy_and_wait(&mut cluster, without_variables(web(1)), 1);
     assert!(!has_port_variables(runs(&cluster)[0]));
 
-    let revision = view(&cluster).services()[&key("web")].revision;
-    deploy_and_wait(&mut cluster, web(1), 1);
-    assert_eq!(view(&cluster).services()[&key("web")].revision, revision);
-
-    written(&cluster.deploy(0, &[("web", with_choice(web(1), true))]));
-    cluster.until("PORT is back", 60, |cluster| runs(cluster).into_iter().any(has_port_variables));
+    written(&cluster.deploy(0, &[("web", web(1))]));
+    cluster.until("PORT is there", 60, |cluster| runs(cluster).into_iter().any(has_port_variables));
 }
 
 #[test]
-fn new_service_has_no_port_variables_only_if_no_container_of_its_stack_has() {
-    for is_other_on in [false, true] {
-        let mut cluster = cluster_opening(1, 1);
-        let other = with_choice(containers(1), is_other_on);
-        written(&cluster.deploy(0, &[("web", with_choice(web(1), false)), ("other", other)]));
-        written(&cluster.deploy(0, &[("web", web(1)), ("other", containers(1)), ("new", containers(1))]));
-        assert_eq!(is_off(&view(&cluster).services()[&key("new")].service.spec), !is_other_on);
-    }
+fn service_without_ports_keeps_its_revision_if_its_choice_is_left_out() {
+    let mut cluster = cluster_opening(1, 1);
+    written(&cluster.deploy(0, &[("web", without_variables(containers(1)))]));
+    let revision = view(&cluster).services()[&key("web")].revision;
+
+    written(&cluster.deploy(0, &[("web", containers(1))]));
+    assert_eq!(view(&cluster).services()[&key("web")].revision, revision);
 }
