@@ -1,10 +1,12 @@
 //! `dunlin volume restore --to` with an agent on another host: fetches a volume of a point to this machine.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use dunlin_api::{POINT_ARCHIVE_ROOT, ReadPointFiles, Transport as _};
+use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::failure::{Cause, Failure, Kind};
@@ -24,7 +26,11 @@ pub(super) fn download(client: &Client, request: ReadPointFiles, destination: &P
     }
     let parent = destination.parent().unwrap_or(destination);
     fs::create_dir_all(parent).map_err(describe)?;
-    let staging = tempfile::Builder::new().prefix(".dunlin-restore-").tempdir_in(parent).map_err(describe)?;
+    if is_in_use(destination, parent).map_err(describe)? {
+        let what = cell(&format!("{} is a mount point or the working directory", destination.display()));
+        return Err(Failure::new(Kind::Failed, what, "name a new folder in it"));
+    }
+    let staging = make_staging(parent).map_err(describe)?;
 
     let archive = client.stream(request).map_err(|failure| {
         if failure.cause != Cause::NoSuchRoute {
@@ -34,6 +40,21 @@ pub(super) fn download(client: &Client, request: ReadPointFiles, destination: &P
         Failure::new(Kind::Failed, what, "upgrade it, or run this command on a host of the cluster")
     })?;
     unpack(archive, staging.path(), destination).map_err(describe)
+}
+
+/// Makes a private folder, because the folders of an archive get their own modes only after its last entry.
+fn make_staging(parent: &Path) -> io::Result<TempDir> {
+    tempfile::Builder::new().prefix(".dunlin-restore-").permissions(Permissions::from_mode(0o700)).tempdir_in(parent)
+}
+
+/// True for a folder that a rename cannot replace, or only by deleting it under the user's shell.
+fn is_in_use(path: &Path, parent: &Path) -> io::Result<bool> {
+    if !path.try_exists()? {
+        return Ok(false);
+    }
+    let found = path.metadata()?;
+    let is_current = fs::metadata(".").is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
+    Ok(is_current || found.dev() != parent.metadata()?.dev())
 }
 
 fn is_occupied(path: &Path) -> io::Result<bool> {
@@ -61,7 +82,15 @@ fn unpack(archive: impl Read, staging: &Path, destination: &Path) -> io::Result<
     }
     // The root may be a file, which cannot replace a folder.
     dunlin_atomic_file::ignore_missing(fs::remove_dir(destination))?;
-    fs::rename(staging.join(POINT_ARCHIVE_ROOT), destination)
+    let root = staging.join(POINT_ARCHIVE_ROOT);
+    let found = root.symlink_metadata()?;
+    if !found.is_dir() {
+        return fs::rename(root, destination);
+    }
+    // A folder has to be writable to get another parent.
+    fs::set_permissions(&root, Permissions::from_mode(0o700))?;
+    fs::rename(root, destination)?;
+    fs::set_permissions(destination, found.permissions())
 }
 
 #[cfg(test)]
@@ -102,6 +131,23 @@ mod tests {
         let archive = pack_file("data/table");
         assert!(unpack(archive.as_slice().chain(Lost), &dir.path().join("staging"), &dir.path().join("old")).is_err());
         assert!(!dir.path().join("old").exists());
+    }
+
+    #[test]
+    fn staging_folder_is_private() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let staging = make_staging(dir.path()).expect("a folder");
+        assert_eq!(staging.path().metadata().expect("it exists").mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn only_the_working_directory_and_a_mount_point_are_in_use() {
+        let dir = tempfile::tempdir().expect("a folder");
+        fs::create_dir(dir.path().join("empty")).expect("a folder");
+        assert!(!is_in_use(&dir.path().join("empty"), dir.path()).expect("an answer"));
+        assert!(!is_in_use(&dir.path().join("new"), dir.path()).expect("an answer"));
+        assert!(is_in_use(Path::new("."), Path::new("..")).expect("an answer"));
+        assert!(is_in_use(Path::new("/proc"), Path::new("/")).expect("an answer"));
     }
 
     #[test]
