@@ -230,7 +230,7 @@ impl Pinning {
     fn running_upload(&self, name: &ServiceName, written: &str) -> Option<&String> {
         let running = self.running.get(name)?;
         let (uploaded, _) = stored::split(running)?;
-        stored::store_name(written).is_ok_and(|wanted| wanted == uploaded).then_some(running)
+        stored::store_name(written).is_ok_and(|wanted| uploads::is_upload_of(uploaded, &wanted)).then_some(running)
     }
 
     /// Refuses a deploy with the policy `always` if the registry has answered, and has refused the image. The deploy
@@ -256,6 +256,25 @@ impl Pinning {
         Ok(())
     }
 
+    /// The digest of each tag that this deploy has followed for some service.
+    fn list_pulled<'a>(
+        &self,
+        services: &BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+        answers: &'a BTreeMap<Lookup, Resolved>,
+    ) -> BTreeMap<String, &'a str> {
+        let mut pulled = BTreeMap::new();
+        for (name, policy) in policies.iter().filter(|(_, policy)| **policy != PullPolicy::Missing) {
+            if let Some(image) = services.get(name).and_then(|service| unpinned(&service.spec))
+                && let Some(lookup) = self.lookup(name, Reference::parse(image), Some(policy))
+                && let Some(Resolved::Digest(digest)) = answers.get(&lookup)
+            {
+                pulled.insert(lookup.image, digest.as_str());
+            }
+        }
+        pulled
+    }
+
     /// Pins the services and returns the warnings. A lookup without an answer keeps the digest of the last deploy, so
     /// that a registry that is down changes no revision.
     pub fn apply(
@@ -264,6 +283,7 @@ impl Pinning {
         policies: &BTreeMap<ServiceName, PullPolicy>,
         answers: &BTreeMap<Lookup, Resolved>,
     ) -> Vec<String> {
+        let pulled = self.list_pulled(services, policies, answers);
         let mut by_tag = ImagesByReason::new();
         let mut kept = ImagesByReason::new();
         for (name, service) in services.iter_mut() {
@@ -275,6 +295,12 @@ impl Pinning {
                 Some(Resolved::Digest(digest)) => (Some(digest.as_str()), None),
                 Some(Resolved::Built) => (None, None),
                 Some(Resolved::Failed { reason, .. }) => (self.last_digest(name, image), Some(reason.as_str())),
+                // A pull moves the tag for all its services, or new code would run without its new migration.
+                None if !policies.contains_key(name)
+                    && let Some(digest) = pulled.get(&image.tagged()) =>
+                {
+                    (Some(*digest), None)
+                }
                 None => (self.last_digest(name, image), None),
             };
             let Some(digest) = digest else {

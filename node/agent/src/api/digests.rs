@@ -57,7 +57,7 @@ pub(super) async fn pin(
     let pinning = context.handle.read(move |node| Pinning::new(node.view(), &stack, clock::wall())).await?;
     let reused = &mut reused.clone();
     let user = (!by.grant.is_admin()).then(|| by.name.as_str());
-    let kept = pinning.choose_across_users(user, services, policies, reused, &uploads);
+    let mut kept = pinning.choose_across_users(user, services, policies, reused, &uploads);
     if user.is_some() {
         services.values().try_for_each(|service| check_reference(service, &uploads))?;
     }
@@ -70,6 +70,9 @@ pub(super) async fn pin(
     let answers = answers.into_iter().flatten().collect();
     pinning.check_refusals(services, policies, &answers)?;
     warnings.extend(pinning.apply(services, policies, &answers));
+    if user.is_none() {
+        kept.extend(pinning.list_unreplaced_uploads(services, policies));
+    }
     Ok(Pinned { warnings, kept, followers })
 }
 

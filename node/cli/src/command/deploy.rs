@@ -30,7 +30,7 @@ struct Deployed<'a> {
 pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
     let marks = Marks::find(client, &stack)?;
-    marks.apply(&mut project);
+    let pulled = marks.apply(&mut project);
     let reused_builds = provide_inputs(client, &stack, &mut project, args.builds)?;
     let mut deadline = Deadline::of_flag(&args.durability);
     let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
@@ -41,7 +41,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
     let written = client.send(DeployStack, &body, within)?;
-    marks.clear(body.services.keys());
+    marks.clear(pulled.iter());
     if !args.json {
         write::print_result(&written, &format!("stack {stack} accepted"), false)?;
     }

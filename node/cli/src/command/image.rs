@@ -225,7 +225,7 @@ fn push_if_needed(client: &Client, stack: &str, name: &str) -> Result<Option<Str
         return Ok(None);
     }
     // A registry that refuses the cluster makes an image from there look built.
-    if usage.runs_any(&image.body.unverified_digests) || !(advice.push || usage.has_older_digest()) {
+    if usage.runs_any(&image.body.unverified_digests) || !(advice.push || usage.has_older_image()) {
         return Ok(None);
     }
     let upload = push(client, name)?;

@@ -4,6 +4,7 @@
 //! `pull` leaves an empty file `pulled/STACK/CLUSTER/SERVICE` in this user's settings, until a deploy has updated that
 //! service.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
@@ -57,12 +58,17 @@ impl Marks {
         Ok(Self { folder: Some(folder.join(fetch_cluster(client)?)) })
     }
 
-    /// Gives the policy `always` to the marked services that have none.
-    pub(super) fn apply(&self, project: &mut Project) {
-        let Some(folder) = &self.folder else { return };
+    /// Gives the policy `always` to the marked services that have none. Returns the marked services that follow their
+    /// tags then.
+    pub(super) fn apply(&self, project: &mut Project) -> BTreeSet<ServiceName> {
+        let mut following = BTreeSet::new();
+        let Some(folder) = &self.folder else { return following };
         for name in project.services.keys().filter(|name| folder.join(name.as_str()).exists()) {
-            project.pulls.entry(name.clone()).or_insert(PullPolicy::Always);
+            if *project.pulls.entry(name.clone()).or_insert(PullPolicy::Always) == PullPolicy::Always {
+                following.insert(name.clone());
+            }
         }
+        following
     }
 
     /// Deletes the marks of services that have been deployed.

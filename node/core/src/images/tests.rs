@@ -70,6 +70,29 @@ fn policy_always_or_another_tag_gets_the_image_of_the_registry() {
 }
 
 #[test]
+fn pull_for_one_service_updates_the_others_with_its_tag() {
+    let mut pinning = running(Some("app:1@sha256:01"));
+    pinning.running.insert(name("migrate"), "app:1@sha256:01".into());
+    pinning.running.insert(name("db"), "db:1@sha256:01".into());
+    let images = [("web", "app:1"), ("migrate", "app:1"), ("db", "db:1")];
+    let mut services = BTreeMap::from(images.map(|(key, image)| (name(key), service(image))));
+
+    deploy(&pinning, &mut services, ALWAYS, answer("sha256:02"));
+    assert_eq!(digest(&services[&name("migrate")].spec), Some("sha256:02"));
+    assert_eq!(digest(&services[&name("db")].spec), Some("sha256:01"));
+}
+
+#[test]
+fn policy_always_keeps_the_upload_of_a_user_for_an_admin_to_approve() {
+    let pinning = running(Some("dunlin.invalid/users/ann/web:1@sha256:01"));
+    let mut services = BTreeMap::from([(name("web"), service("web:1"))]);
+    deploy(&pinning, &mut services, ALWAYS, None);
+
+    let kept = pinning.list_unreplaced_uploads(&services, &[(name("web"), PullPolicy::Always)].into());
+    assert_eq!(kept[&name("web")].name, "users/ann/web:1");
+}
+
+#[test]
 fn policy_always_keeps_an_upload_that_no_registry_has() {
     let upload = "dunlin.invalid/web:1@sha256:01";
     assert_eq!(pin(&running(Some(upload)), "web:1", ALWAYS, None).0, upload);

@@ -139,6 +139,26 @@ impl Pinning {
         kept
     }
 
+    /// The pinned services that keep the upload of a user, because no registry has answered their policy `always`.
+    #[must_use]
+    pub fn list_unreplaced_uploads(
+        &self,
+        services: &BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+    ) -> BTreeMap<ServiceName, StoredImage> {
+        let mut kept = BTreeMap::new();
+        for (name, service) in services.iter().filter(|(name, _)| policies.contains_key(*name)) {
+            if let Some(container) = service.spec.workload.image()
+                && self.running.get(name) == Some(&container.image)
+                && let Some(stored) = StoredImage::parse(&container.image)
+                && strip_user(&stored.name).is_some()
+            {
+                kept.insert(name.clone(), stored);
+            }
+        }
+        kept
+    }
+
     /// Anybody's upload of a name that a service runs, or else that the rest of its stack runs.
     fn find_running_upload(&self, service: &ServiceName, name: &str) -> Option<StoredImage> {
         let mut images = self.running.get(service).into_iter().chain(self.running.values());

@@ -146,10 +146,10 @@ fn deploy(
     source: &StackSource,
 ) -> Result<WrittenBody, Failure> {
     let marks = Marks::find(stack.client, &stack.name)?;
-    marks.apply(&mut selection.project);
+    let pulled = marks.apply(&mut selection.project);
     let only = selection.chosen.clone();
     let body = DeployServicesBody { only, project: stack.prepare(selection, flags, source)? };
     let written = stack.client.send(DeployServices, &body, WRITE_TIMEOUT)?;
-    marks.clear(body.only.iter());
+    marks.clear(pulled.intersection(&body.only));
     confirm(written)
 }

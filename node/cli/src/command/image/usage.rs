@@ -51,10 +51,10 @@ impl Usage {
         !self.0.is_empty()
     }
 
-    /// True if a service runs the local image by its tag. A push would replace its containers, and change nothing in
-    /// them.
+    /// True if a service runs the local image by its tag, and none an older one. A push would replace its containers,
+    /// and change nothing in them.
     pub(super) fn runs_by_tag(&self) -> bool {
-        self.0.iter().any(|user| user.digest.is_none() && !user.is_outdated)
+        self.0.iter().any(|user| user.digest.is_none()) && !self.has_older_image()
     }
 
     /// True if a service runs one of these digests.
@@ -62,9 +62,9 @@ impl Usage {
         self.0.iter().any(|user| user.digest.as_ref().is_some_and(|digest| digests.contains(digest)))
     }
 
-    /// True if a service runs a digest from before the local image was made.
-    pub(super) fn has_older_digest(&self) -> bool {
-        self.0.iter().any(|user| user.digest.is_some() && user.is_outdated)
+    /// True if a service runs an image from before the local one was made.
+    pub(super) fn has_older_image(&self) -> bool {
+        self.0.iter().any(|user| user.is_outdated)
     }
 
     /// True if a service has run this upload of the local image and has left it, as in a rollback.
@@ -99,6 +99,7 @@ mod tests {
     fn image_runs_by_its_tag_until_it_is_built_again() {
         assert!(find_usage(&[None], 5).runs_by_tag());
         assert!(!find_usage(&[None], 15).runs_by_tag());
+        assert!(find_usage(&[None], 15).has_older_image());
         assert!(!find_usage(&[Some("sha256:01")], 5).runs_by_tag());
     }
 
