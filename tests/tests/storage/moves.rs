@@ -15,12 +15,14 @@ services:
       - sh
       - -c
       - |
-        trap 'echo stopped >>/saved/on-stop; exit' TERM
-        while :; do
+        # A trap runs between any two commands, so an exit in it could leave a number half told.
+        trap 'is_stopping=1' TERM
+        until [ "$$is_stopping" ]; do
           n=$$(($$(wc -l </data/rows || echo 0) + 1))
           echo $$n >>/data/rows; echo $$n >>/uploads/rows; echo $$n >>/told/rows
           sleep 0.02
         done
+        echo stopped >>/saved/on-stop
     volumes:
       - data:/data
       - ./uploads:/uploads
