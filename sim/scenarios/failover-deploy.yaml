@@ -11,7 +11,7 @@ timeline:
   - {at: 5s, fail-over: [0]}
   - {at: 6s, name-standby: [1]}
   - {at: 60s, add-volume: [2]}
-  - {at: 60500ms, clog: [0]}
+  - {at: 64500ms, clog: [0]}
   - {at: 100s, heal: }
 settle: 130s
 end: 235s

@@ -271,9 +271,6 @@ impl OldDataKeeper {
     }
 
     pub(super) fn on_marked(&mut self, names: Vec<VolumeName>) {
-        if planted(Bug::OverruledDataUnlisted) || planted(Bug::ReturnHidesWrites) {
-            return;
-        }
         let found = names.into_iter().map(|name| (name.clone(), self.strays.contains_key(&name))).collect_map();
         // The first update after a boot may come later than a report.
         self.strays.retain(|_, is_confirmed| *is_confirmed);
@@ -282,6 +279,9 @@ impl OldDataKeeper {
 
     /// Gives a record to the old data that has returned with a snapshot of this node's disk.
     fn record_strays(&mut self, view: &View, batch: &mut Batch) {
+        if planted(Bug::OverruledDataUnlisted) || planted(Bug::ReturnHidesWrites) {
+            return;
+        }
         let me = view.me();
         self.strays.retain(|name, _| {
             let is_used = view.volumes_on(me).any(|(other, _)| are_nested(name, other));
