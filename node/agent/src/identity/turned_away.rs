@@ -2,7 +2,7 @@
 //!
 //! The agent that loses against a duplicate marks its data directory, stops its workloads and exits. Later agents there
 //! run nothing and open no fixed port, whether the other agent runs or not: it may only be rebooting. They wait, and
-//! keep asking for the other agent, which lists them as a problem. [`separate`](super::separate) and [`resume`] remove
+//! keep asking for the other agent, which lists them as a problem. [`separate`] and [`resume`] remove
 //! the mark.
 
 use std::fs::{self, File};

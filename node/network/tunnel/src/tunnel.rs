@@ -144,7 +144,7 @@ impl Tunnel {
         self.paths.set_broken_path(Instant::now(), has_broken_path);
     }
 
-    /// Lets the next [`tick`](Self::tick) replace a process that cannot answer a [`knock`](crate::knock). That drops
+    /// Lets the next [`tick`](Self::tick) replace a process that cannot answer a [`knock`](crate::knock()). That drops
     /// the packets in its sessions, so an upgrade keeps the process otherwise.
     pub const fn expect_knock(&mut self) {
         self.expects_knock = true;
