@@ -19,7 +19,7 @@ pub struct WrittenBody {
     /// The revision of each service that it wrote, by `stack/service`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub revisions: BTreeMap<String, String>,
-    /// What a deploy does with the data of its services, and which secrets the rollback of a service keeps.
+    /// These notes say how a deploy treats the data of its services, and which secrets a rollback keeps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The services of a deploy whose image no node had yet. `GET /v1/unnamed-volumes` has their notes once they run.
