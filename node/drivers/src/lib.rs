@@ -16,6 +16,7 @@ mod health;
 mod images;
 pub mod keeper;
 mod logs;
+mod memory_folders;
 pub mod mount_points;
 pub mod paths;
 mod ports;

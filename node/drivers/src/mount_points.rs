@@ -11,7 +11,7 @@ use dunlin_data::is_on_network;
 const MAX_FOLDERS: usize = 1_000;
 
 /// The innermost folder on the way to a path at which another file system begins.
-fn find_boundary(path: &Path) -> Option<&Path> {
+pub(crate) fn find_boundary(path: &Path) -> Option<&Path> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     let own = device(path)?;
     path.ancestors().find(|folder| folder.parent().is_some_and(|parent| device(parent) != Some(own)))

@@ -86,8 +86,9 @@ fn mount_point_that_the_standby_cannot_take_costs_no_other_data_its_copy() {
         return;
     }
     let site = Site::start(2);
-    for host in &site.hosts {
-        host.sh("mkdir /disk; mount -t tmpfs disk /disk; mkdir /disk/films");
+    for (n, host) in site.hosts.iter().enumerate() {
+        site.add_disk(n, "/disk", "ext4", 64 << 20);
+        host.sh("rmdir /disk/lost+found; mkdir /disk/films");
     }
     deploy(&site.hosts[0], "shop", "'./data:/data', '/disk:/media'");
     until_shown(&site.hosts[0], &["volume", "ls"], "not copied: on its standby");
@@ -101,7 +102,8 @@ fn data_returns_to_its_mount_point_and_replaces_the_old_copy_there() {
     }
     let site = Site::start(2);
     let [first, second] = &site.hosts[..] else { unreachable!() };
-    first.sh("mkdir /disk; mount -t tmpfs disk /disk; echo one | tee /disk/rows /disk/deleted");
+    site.add_disk(0, "/disk", "ext4", 64 << 20);
+    first.sh("rmdir /disk/lost+found; echo one | tee /disk/rows /disk/deleted");
     deploy(first, "shop", "'/disk:/data'");
     wait_for_writes(first, "/disk");
 
@@ -162,6 +164,27 @@ fn bare_mount_point_gets_neither_the_service_nor_its_data() {
     until_shown(home, &["ps", "shop/db"], "has not mounted /mnt/nas");
     home.sh(mount);
     assert_eq!(inside(home, "shop/db", "cat /media/film"), "film");
+}
+
+#[test]
+fn memory_starts_empty_elsewhere_with_its_owner_and_a_hosts_own_folder_stays() {
+    if !can_run("memory_starts_empty_elsewhere_with_its_owner_and_a_hosts_own_folder_stays") {
+        return;
+    }
+    let site = Site::start(2);
+    let [first, second] = &site.hosts[..] else { unreachable!() };
+    first.sh("mkdir -p /home/anna; install -d -o 70 -g 80 -m 750 /dev/shm/pieces");
+    second.sh("mkdir -p /home/pi");
+    deploy(first, "films", "'./data:/data', '/dev/shm/pieces:/pieces'");
+    deploy(first, "backup", "'/home:/source:ro'");
+    inside(first, "films/db", "echo one | tee /data/rows /pieces/1");
+    wait_for_writes(first, "/root/films/data");
+
+    first.sh("dunlin node drain h1");
+    until_shown(second, &["ps", "backup"], "it needs the /home of h1");
+    until("the data to move", TIMEOUT, || second.container("films/db.1"));
+    assert_eq!(inside(second, "films/db", "cat /data/rows; ls /pieces; stat -c '%u %g %a' /pieces"), "one\n70 80 750");
+    assert_eq!(inside(second, "backup/db", "ls /source"), "anna");
 }
 
 #[test]

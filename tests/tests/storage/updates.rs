@@ -181,7 +181,8 @@ fn rollback_in_a_mount_point_stops_nothing_until_it_can_succeed() {
         let db = format!("image: 'app:{version}', pull_policy: never, {IDLE}, volumes: ['/disk:/data']");
         home.deploy("shop", &format!("services:\n  db: {{{db}}}"));
     };
-    home.sh("mkdir /disk; mount -t tmpfs -o size=10M disk /disk; head -c 5M /dev/urandom >/disk/old");
+    site.add_disk(0, "/disk", "ext4", 12 << 20);
+    home.sh("rmdir /disk/lost+found; head -c 5M /dev/urandom >/disk/old");
     deploy(1);
     wait_for_writes(home, "/disk");
     deploy(2);

@@ -117,6 +117,9 @@ pub use startup::{FirstStart, FirstStartFailure, ImageHealth, ImagePull, PullSta
 pub use stopped::Stopped;
 pub use succession::{Arming, Succession, Term};
 pub use update::{DataRollback, FormerService, MAX_UPDATES, PointState, RollbackState, StackUpdate, UpdateId};
-pub use volume::{DataOwner, Home, HostPath, HostPathFacts, ImplicitData, Mount, MountSource, Volume, VolumeName};
+pub use volume::{
+    DataOwner, FolderOwner, Home, HostPath, HostPathFacts, ImplicitData, Mount, MountFindings, MountSource, Volume,
+    VolumeName,
+};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 pub use wave::{Outcome, Verdict, Wave, WaveSize, Waves};

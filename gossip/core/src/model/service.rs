@@ -134,6 +134,8 @@ pub struct ServiceSpec {
     pub autoscale: Option<super::Autoscale>,
     /// The findings of deploys about its host paths, where there are any.
     pub host_paths: BTreeMap<String, super::HostPathFacts>,
+    /// The findings of deploys about its mounts that explain its constraints.
+    pub mount_findings: super::MountFindings,
     /// How long the writers of its data may be paused now and then, if short pauses yield no copy.
     pub copy_pause: Option<Duration>,
     /// A `healthcheck` without `test`, which disables the image's own check or changes its timing.
@@ -195,6 +197,7 @@ impl ServiceSpec {
             networks: ServiceNetworks::default(),
             caches: Vec::new(),
             host_paths: BTreeMap::new(),
+            mount_findings: super::MountFindings::default(),
             cluster_ports: Vec::new(),
             forwarded_ports: Vec::new(),
             docker_view: DockerView::default(),

@@ -22,6 +22,8 @@ use crate::limits::MAX_FOLDER;
 
 /// The prefix of a volume's name in the attribute of a constraint.
 const DATA_OF: &str = "volume.";
+/// The attribute of the constraint that ties a service to the host whose own folder it needs.
+const HOST_NAME: &str = "node.hostname";
 
 /// The name of a volume in the engine.
 ///
@@ -202,6 +204,26 @@ impl ServiceSpec {
         self.constraints.iter().filter_map(Constraint::data).map(move |volume| VolumeName::resolve(volume, stack))
     }
 
+    /// True if a deploy has found a volume or folder of this service in memory.
+    #[must_use]
+    pub fn is_in_memory(&self, stack: &StackName, volume: &VolumeName) -> bool {
+        self.mount_findings.memory.keys().any(|name| VolumeName::resolve(name, stack) == *volume)
+    }
+
+    /// Keeps the service on the host of this name, because it needs that host's own file or folder at `path`.
+    pub fn tie_to_host(&mut self, host: &str, path: &str) {
+        self.constraints.push(Constraint { attribute: HOST_NAME.into(), op: ConstraintOp::Equal, value: host.into() });
+        self.mount_findings.own_path = Some(path.to_string());
+    }
+
+    /// The constraint and the path of [`Self::tie_to_host`], if a deploy has tied the service.
+    #[must_use]
+    pub fn host_tie(&self) -> Option<(&Constraint, &str)> {
+        let path = self.mount_findings.own_path.as_deref()?;
+        let tie = self.constraints.iter().rfind(|it| it.attribute == HOST_NAME && it.op == ConstraintOp::Equal)?;
+        Some((tie, path))
+    }
+
     /// The mounted volumes that are created outside dunlin.
     pub fn external_volumes<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = VolumeName> {
         self.workload.mounts().iter().filter_map(|mount| match &mount.source {
@@ -295,6 +317,28 @@ pub struct HostPathFacts {
     pub is_on_network: bool,
     /// The mount point of its share or disk. A host on which that is bare does not start the container.
     pub mount_point: Option<String>,
+}
+
+/// The findings of a deploy that explain a service's constraints. A node that ignores them obeys the constraints all
+/// the same, and takes memory for data.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MountFindings {
+    /// The host's own folder for which the service has a constraint on the host's name.
+    pub own_path: Option<String>,
+    /// The volumes and folders that lie in memory, as the constraints name them. A folder that is missing at a start is
+    /// created with the given owner, or else by the engine.
+    pub memory: BTreeMap<String, Option<FolderOwner>>,
+}
+
+/// The owner and the permissions of a folder.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FolderOwner {
+    /// The id of the user.
+    pub uid: u32,
+    /// The id of the group.
+    pub gid: u32,
+    /// The permissions, as in chmod(2).
+    pub mode: u32,
 }
 
 /// A volume of an engine.

@@ -1078,6 +1078,13 @@ fn host_name_and_facts_about_host_paths_keep_their_bytes() {
 }
 
 #[test]
+fn findings_about_mounts_keep_their_bytes() {
+    let memory = [("/b".into(), Some(FolderOwner { uid: 1, gid: 2, mode: 0o70 }))].into();
+    let findings = MountFindings { own_path: Some("/a".into()), memory };
+    extends(&hello(), &[], |s| s.mount_findings = findings.clone(), "eeeeef01120c01022f6101022f6201010238");
+}
+
+#[test]
 fn pull_image_health_and_first_start_keep_their_bytes() {
     let pull = ImagePull { stage: PullStage::Receiving, done_bytes: 2, total_bytes: 3, is_advancing: true };
     extends(&claim(), &[], |a| a.pull = Some(Box::new(pull)), "eeeeef0107050101020301");

@@ -42,6 +42,7 @@ async fn predict(context: &Context, by: &Caller, body: MoveInBody) -> Result<Pla
         names: body.named.iter().chain(body.anonymous.keys()).cloned().map(VolumeName).collect(),
         images: BTreeSet::new(),
         written: BTreeSet::new(),
+        folders: BTreeSet::new(),
     };
     check_engine(&inquiry.names, &context.drivers.report(&inquiry).await)?;
     plan_project(context, by, body.project, Some(request)).await

@@ -67,8 +67,13 @@ pub(super) async fn describe(
     let others = cluster.nodes.keys().filter(|node| !cluster.down.contains(node)).take(OTHER_NODES);
     let nodes: BTreeSet<NodeId> = running.chain(others).chain([&context.me]).copied().collect();
     let nodes = nodes.difference(&cluster.down).copied().collect();
-    let inquiry =
-        Inquiry { occasion: Occasion::Deploy(stack.clone()), names: BTreeSet::new(), images, written: BTreeSet::new() };
+    let inquiry = Inquiry {
+        occasion: Occasion::Deploy(stack.clone()),
+        names: BTreeSet::new(),
+        images,
+        written: BTreeSet::new(),
+        folders: BTreeSet::new(),
+    };
     let until = Instant::now() + TIMEOUT;
     let survey = survey::ask_until(context.me, &context.net, &context.drivers, nodes, &inquiry, until).await;
     let mut rows = Vec::new();

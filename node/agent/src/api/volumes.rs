@@ -67,6 +67,7 @@ async fn move_home(call: ApiCall<MoveVolume>) -> Result<WrittenBody, Rejection> 
         names: [volume.clone()].into(),
         images: BTreeSet::new(),
         written: BTreeSet::new(),
+        folders: BTreeSet::new(),
     };
     let nodes = if cluster.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
     let survey = survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await;

@@ -53,6 +53,10 @@ fn list_fields(stack: &StackName, definition: Definition<'_>) -> BTreeMap<String
     fields.insert("default port of routes".to_string(), spec.routes_to_lowest_port.into());
     fields.insert("restart when unhealthy".to_string(), (!spec.spares_only_replica).into());
     fields.insert("stop before its jobs".to_string(), spec.stops_for_jobs.into());
+    fields.extend(spec.host_tie().map(|(tie, path)| (format!("host of {path}"), tie.value.clone().into())));
+    for name in spec.mount_findings.memory.keys() {
+        fields.insert(format!("{} in memory", name.trim_prefix('_')), true.into());
+    }
     let mut add_file = |path: &str, hash: u64| {
         let name = path.trim_prefix(FILES).trim_end_matches('/');
         // A file such as `command` must not hide the key of that name.

@@ -23,7 +23,8 @@ pub(super) fn write(definition: &Definition<'_>, default: &ServiceSpec, out: &mu
     write_rules(&spec.placing, out);
     write_rollout(&definition.policy, out);
     // The parser and the deploy append their own constraints to those of the file.
-    for constraint in spec.constraints.iter().take_while(|constraint| can_be_written(constraint)) {
+    let tie = spec.host_tie().map(|(constraint, _)| constraint);
+    for constraint in spec.constraints.iter().take_while(|it| can_be_written(it) && Some(*it) != tie) {
         out.push("deploy.placement.constraints", constraint.to_string());
     }
     out.put("x-dunlin.priority", spec.priority);

@@ -41,7 +41,7 @@ impl OwnAllocation {
     /// slower at each start for that.
     fn may_be_first(&self, view: &View) -> bool {
         let Some(spec) = self.spec().filter(|_| self.job().is_none()) else { return false };
-        let volumes = placement::required_volumes(&self.record.replica, spec);
+        let volumes = placement::required_volumes(&self.record.replica, spec).filter(|it| !view.is_in_memory(it));
         let homes: Vec<_> = volumes.filter_map(|volume| view.volumes().get(&volume)).collect();
         if homes.iter().any(|home| home.vacant) {
             return true;

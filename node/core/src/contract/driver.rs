@@ -11,8 +11,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, CheckOverrides, DataOwner, DriverKind, HealthCheck, HostAddresses, HostIps, ImagePull, Port, PortHolder,
-    Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, CheckOverrides, DataOwner, DriverKind, FolderOwner, HealthCheck, HostAddresses, HostIps, ImagePull, Port,
+    PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -177,6 +177,8 @@ pub struct StartSpec {
     pub data: BTreeSet<VolumeName>,
     /// Host paths, each with the mount point of its share or disk. The start must fail if that is bare.
     pub mount_points: BTreeMap<String, String>,
+    /// Its volumes and folders in memory. A missing folder is created with the given owner, or else by the engine.
+    pub memory: BTreeMap<VolumeName, Option<FolderOwner>>,
     /// How to provide its unnamed volumes and its shipped files.
     pub implicit: ImplicitMounts,
     /// The allocations on this node whose namespaces or volumes it uses, by their service.

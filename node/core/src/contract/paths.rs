@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use dunlin_gossip::model::FileTree;
+use dunlin_gossip::model::{FileTree, FolderOwner};
 use serde::{Deserialize, Serialize};
 
 /// How a Compose file declares a mounted host path.
@@ -53,6 +53,15 @@ pub struct Finding {
     /// A file in it that may keep it from being copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow_file: Option<SlowFile>,
+}
+
+/// A folder that lies on a tmpfs, or would be created on one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemoryFolder {
+    /// The mount point of that tmpfs.
+    pub mount_point: String,
+    /// The folder's owner and permissions. `None` if it is missing.
+    pub owner: Option<FolderOwner>,
 }
 
 /// A large file that was written lately, and that its host has to read whole for each copy.

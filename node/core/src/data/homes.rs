@@ -10,6 +10,8 @@
 //!
 //! Once a home has data, no replica that needs the volume starts without that data, even if the node was removed or its
 //! engine has lost the volume. Only an operator can move or abandon such a home.
+//!
+//! The home of a volume or folder in memory stays vacant.
 
 pub(crate) mod host_names;
 pub(crate) mod implicit;
@@ -20,7 +22,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Home, ReplicaKey, ServiceSpec, VolumeName};
+use dunlin_gossip::model::{AllocId, Allocation, FolderOwner, Home, ReplicaKey, ServiceSpec, VolumeName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 use dunlin_placement as placement;
@@ -35,7 +37,8 @@ use crate::view::View;
 pub(crate) struct VolumeHomes {
     /// The volumes whose home is this node, and which no replica has used yet.
     vacant: BTreeSet<VolumeName>,
-    /// The volumes that a replica has used, but whose home record is still marked vacant.
+    /// The volumes whose home record is outdated: it is vacant although a replica has used the volume, or it has data
+    /// although the volume lies in memory.
     occupied: BTreeSet<VolumeName>,
     /// The volumes that have just lost their home. They wait until the rest of that write has been applied.
     forgotten: BTreeSet<VolumeName>,
@@ -56,7 +59,7 @@ pub(crate) struct HomeUpdate {
 
 enum Purpose {
     Claim { vacant: BTreeSet<VolumeName> },
-    FirstUse,
+    FirstUse { memory: BTreeSet<VolumeName> },
     Release(BTreeSet<VolumeName>),
     ImplicitData,
 }
@@ -93,7 +96,8 @@ impl VolumeHomes {
         let is_occupied = |volume: &VolumeName| {
             // Ended allocations do not count: they predate this volume's home, or have recorded their use already.
             let mut open = claims.iter().filter(|(_, alloc)| alloc.holds_resources());
-            open.any(|(id, alloc)| (alloc.endpoint.is_some() || found.contains_key(id)) && uses(alloc, volume))
+            !cluster.view.is_in_memory(volume)
+                && open.any(|(id, alloc)| (alloc.endpoint.is_some() || found.contains_key(id)) && uses(alloc, volume))
         };
         let homes = cluster.view.volumes().keys().filter(|volume| vacant_home(cluster, volume).is_some());
         let (occupied, vacant) = homes.cloned().partition(is_occupied);
@@ -132,11 +136,17 @@ impl VolumeHomes {
         self.is_protection_stale = true;
     }
 
-    /// Returns the volumes to protect from `docker volume prune`, if the driver does not know them yet.
+    /// Returns the volumes to protect from `docker volume prune`, if the driver does not know them yet. Also finds
+    /// the data that a deploy has recognised as memory.
     pub(crate) fn update_protection(&mut self, cluster: Snapshot<'_>) -> Option<BTreeSet<VolumeName>> {
         if !core::mem::take(&mut self.is_protection_stale) {
             return None;
         }
+        // This cannot wait for a start, which the standby bars if a reboot has emptied what it took for data.
+        let view = cluster.view;
+        let memory = view.volumes_on(cluster.me).filter(|(volume, home)| !home.vacant && view.is_in_memory(volume));
+        self.occupied.extend(memory.map(|(volume, _)| volume.clone()));
+
         let volumes = volumes_to_protect(cluster);
         let before = self.protected.replace(volumes.clone());
         (before.as_ref() != Some(&volumes)).then_some(volumes)
@@ -148,6 +158,9 @@ impl VolumeHomes {
         let Some(spec) = own.spec() else { return };
         self.are_names_stale |= own.record.host_name.is_some();
         for volume in placement::required_volumes(&own.record.replica, spec) {
+            if cluster.view.is_memory_of(&own.record.replica.service.stack, spec, &volume) {
+                continue;
+            }
             self.vacant.remove(&volume);
             if vacant_home(cluster, &volume).is_some() {
                 self.occupied.insert(volume);
@@ -164,9 +177,11 @@ impl VolumeHomes {
         wall: Wall,
     ) -> Option<HomeUpdate> {
         let Snapshot { me, view, .. } = cluster;
-        let new: BTreeSet<VolumeName> = placement::required_volumes(replica, spec)
-            .filter(|volume| !view.volumes().contains_key(volume))
-            .collect_set();
+        // Memory leaves a home that no longer binds its services.
+        let is_new = |volume: &VolumeName| {
+            view.volumes().get(volume).is_none_or(|it| it.node != me && view.locate_volume(volume) != Some(it.node))
+        };
+        let new: BTreeSet<VolumeName> = placement::required_volumes(replica, spec).filter(is_new).collect_set();
         if new.is_empty() {
             let nothing = HomeUpdate { homes: Vec::new(), purpose: Purpose::Claim { vacant: BTreeSet::new() } };
             return view.data_elsewhere(replica, spec, me).is_none().then_some(nothing);
@@ -177,7 +192,10 @@ impl VolumeHomes {
         // If a home was forgotten while a replica here used the volume, the data is still here, so the new home is not
         // vacant. An ended allocation does not count, because its data was abandoned and may be gone.
         let has_run = |own: &&OwnAllocation| own.record.holds_resources() && own.record.endpoint.is_some();
-        let is_vacant = |volume: &&VolumeName| !cluster.owned.values().filter(has_run).any(|own| mounts(own, volume));
+        let is_vacant = |volume: &&VolumeName| {
+            view.is_memory_of(&replica.service.stack, spec, volume)
+                || !cluster.owned.values().filter(has_run).any(|own| mounts(own, volume))
+        };
         let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect_set();
         let since = home_stamp(cluster, wall);
         let name = Some(cluster.config.header.name.clone());
@@ -200,22 +218,41 @@ impl VolumeHomes {
     }
 
     /// Plans the write that follows a volume's first use: its home is no longer vacant, and gets a new timestamp.
+    /// The home of memory that has counted as data becomes vacant.
     pub(crate) fn plan_first_use(&self, cluster: Snapshot<'_>, wall: Wall) -> Option<HomeUpdate> {
         if self.occupied.is_empty() {
             return None;
         }
         let since = home_stamp(cluster, wall);
-        let with_data = |home: &Home| Home { since, vacant: false, ..home.clone() };
-        let here = self.occupied.iter().filter_map(|volume| Some((volume, vacant_home(cluster, volume)?)));
-        let homes = here.map(|(volume, home)| (volume.clone(), Some(with_data(home)))).collect();
-        Some(HomeUpdate { homes, purpose: Purpose::FirstUse })
+        let mut homes = Vec::new();
+        let mut memory = BTreeSet::new();
+        for volume in &self.occupied {
+            let Some(home) = cluster.view.volumes().get(volume).filter(|home| home.node == cluster.me) else {
+                continue;
+            };
+            let vacant = cluster.view.is_in_memory(volume);
+            if vacant {
+                memory.insert(volume.clone());
+            }
+            if vacant != home.vacant {
+                homes.push((volume.clone(), Some(Home { since, vacant, ..home.clone() })));
+            }
+        }
+        Some(HomeUpdate { homes, purpose: Purpose::FirstUse { memory } })
     }
 
     /// Plans to release the vacant homes that no live allocation needs. Such a volume can then be placed anywhere, and
     /// no operator has to resolve a conflict between the vacant home and a home with data.
     pub(crate) fn plan_release(&self, cluster: Snapshot<'_>) -> Option<HomeUpdate> {
-        let is_needed =
-            |volume: &VolumeName| cluster.owned.values().any(|own| own.record.phase.is_live() && mounts(own, volume));
+        let view = cluster.view;
+        let is_needed = |volume: &VolumeName| {
+            let is_used = cluster.owned.values().any(|own| own.record.phase.is_live() && mounts(own, volume));
+            if view.is_in_memory(volume) {
+                vacant_home(cluster, volume).is_some() && (is_used || view.is_mounted_by_job(volume))
+            } else {
+                is_used
+            }
+        };
         let mut released = BTreeSet::new();
         let mut homes = Vec::new();
         for volume in self.vacant.iter().filter(|volume| !is_needed(volume)) {
@@ -225,8 +262,8 @@ impl VolumeHomes {
             let is_in_force = own.iter().any(|own| next.is_none_or(|next| own < next));
             // A write replaces all concurrent values of the register. So if this node's home has lost a conflict,
             // release it only if there is exactly one other home. Otherwise the write would hide a conflict between two
-            // other nodes.
-            let has_lost = others.len() == 1 && next.is_some_and(|home| !home.vacant);
+            // other nodes. A conflict about memory needs no operator.
+            let has_lost = (others.len() == 1 && next.is_some_and(|home| !home.vacant)) || view.is_in_memory(volume);
             if own.is_empty() || is_in_force || has_lost {
                 released.insert(volume.clone());
                 homes.extend((!own.is_empty()).then(|| (volume.clone(), next.cloned())));
@@ -239,7 +276,10 @@ impl VolumeHomes {
     pub(crate) fn commit(&mut self, update: HomeUpdate) {
         match update.purpose {
             Purpose::Claim { vacant } => self.vacant.extend(vacant),
-            Purpose::FirstUse => self.occupied.clear(),
+            Purpose::FirstUse { memory } => {
+                self.occupied.clear();
+                self.vacant.extend(memory);
+            }
             Purpose::Release(released) => self.vacant.retain(|volume| !released.contains(volume)),
             Purpose::ImplicitData => {}
         }
@@ -280,7 +320,22 @@ pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &Serv
     let homes = cluster.view.volumes();
     let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == cluster.me && !home.vacant);
     let implicit = cluster.view.implicit_ties(&replica.service, spec);
-    placement::required_volumes(replica, spec).chain(implicit).filter(is_here).collect_set()
+    let named = placement::required_volumes(replica, spec);
+    let named = named.filter(|volume| !cluster.view.is_memory_of(&replica.service.stack, spec, volume));
+    named.chain(implicit).filter(is_here).collect_set()
+}
+
+/// The volumes and folders of a replica that lie in memory, each with the owner for a folder that is missing.
+pub(crate) fn list_memory(
+    cluster: Snapshot<'_>,
+    replica: &ReplicaKey,
+    spec: &ServiceSpec,
+) -> BTreeMap<VolumeName, Option<FolderOwner>> {
+    let stack = &replica.service.stack;
+    let marked = spec.mount_findings.memory.iter().map(|(name, owner)| (VolumeName::resolve(name, stack), *owner));
+    // The driver creates these folders, so they must be among those that the deploy was allowed to use.
+    let is_mounted = |volume: &VolumeName| spec.data(stack).any(|other| other == *volume);
+    marked.filter(|(volume, _)| is_mounted(volume) && cluster.view.is_memory_of(stack, spec, volume)).collect_map()
 }
 
 /// True if `node` is down and some vacant home is on a down node. Homes on other down nodes count too, because `node`

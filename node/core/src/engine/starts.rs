@@ -79,6 +79,7 @@ impl Node {
             devices: device_numbers(&own.record, &self.config.header),
             data: homes::data_here(self.snapshot(), &own.record.replica, spec),
             mount_points: list_mount_points(spec),
+            memory: homes::list_memory(self.snapshot(), &own.record.replica, spec),
             implicit: implicit::mounts_for_start(self.snapshot(), &own.record.replica, service),
             peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
             has_cluster_socket: spec.docker_view != DockerView::Host,

@@ -175,7 +175,12 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
             let reasons = moves.next().map_or_else(|| "no other node suits it".to_string(), |it| it.why.join("; "));
             Some(Risk {
                 why: format!("{name} would have no node: {reasons}"),
-                remedy: format!("dunlin explain {name}.1"),
+                remedy: match current.service.spec.host_tie() {
+                    Some((_, path)) => {
+                        format!("if any host's {path} will do, give its mount `x-dunlin: {{shared: true}}`")
+                    }
+                    None => format!("dunlin explain {name}.1"),
+                },
             })
         } else if is_interrupted && let Some(path) = list_left_behind(&key.stack, &current.service).first() {
             Some(Risk {

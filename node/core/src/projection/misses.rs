@@ -67,6 +67,9 @@ impl<'a> Tally<'a> {
         if let Some((_, words)) = self.counts.keys().find(|(misfit, _)| matches!(misfit, Misfit::DataElsewhere(..))) {
             return words.clone();
         }
+        if let Some(why) = self.counts.keys().find_map(|(misfit, _)| describe_host_tie(misfit, self.spec)) {
+            return why;
+        }
         let mut unmet = Vec::new();
         for (misfit, _) in self.counts.keys() {
             if let Misfit::Constraint(text) = misfit {
@@ -94,6 +97,9 @@ impl<'a> Tally<'a> {
         let line = |(n, misfit, words, most): (usize, Misfit, String, Room)| {
             let why = if words.is_empty() { describe_misfit(&misfit, self.spec, &most) } else { words };
             match self.down_match.as_ref().filter(|_| matches!(misfit, Misfit::Constraint(_))) {
+                Some(_) if describe_host_tie(&misfit, self.spec).is_some() => {
+                    format!("{}: {why}, which is down", nodes(n))
+                }
                 Some(node) => format!("{}: {why} ({node} meets it, but is down)", nodes(n)),
                 None => format!("{}: {why}", nodes(n)),
             }
@@ -114,11 +120,17 @@ pub(crate) fn describe_misfit(misfit: &Misfit, spec: &ServiceSpec, most: &Room) 
             shortage("processes", |n| n.to_string(), need.further.pids, most.further.pids),
             shortage("disk", bytes, need.further.disk_bytes, most.further.disk_bytes),
         ],
-        _ => return misfit.to_string(),
+        _ => return describe_host_tie(misfit, spec).unwrap_or_else(|| misfit.to_string()),
     };
     let lacking: Vec<String> = amounts.into_iter().flatten().collect();
     // The list is empty if each resource is available on some node, but no node has all of them.
     if lacking.is_empty() { misfit.to_string() } else { format!("not enough {}", lacking.join(", ")) }
+}
+
+/// Describes a reason if it is the constraint by which a deploy has tied a service to its host.
+pub(crate) fn describe_host_tie(misfit: &Misfit, spec: &ServiceSpec) -> Option<String> {
+    let (tie, path) = spec.host_tie()?;
+    (*misfit == Misfit::Constraint(tie.to_string())).then(|| format!("it needs the {path} of {}", tie.value))
 }
 
 fn shortage(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option<String> {

@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Prefer, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName};
+use dunlin_gossip::model::{
+    AllocId, Constraint, Prefer, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName,
+};
 use dunlin_placement::ports::{HostPort, fixed_ports, host_ports};
 use dunlin_placement::preempt::find_victims;
 use dunlin_placement::rank::{rank, replica_hash};
@@ -28,7 +30,7 @@ pub use crate::forecast::{
     AddressMove, Change, CopyFigures, DataAction, DataChange, Headroom, Move, Planned, ReplicaAction, Risk, Supposed,
     Survival, UrlChange, list_critical_nodes, list_critical_uplinks, may_have_notes, plan, suppose,
 };
-use crate::projection::misses::{describe_data_home, describe_misfit};
+use crate::projection::misses::{describe_data_home, describe_host_tie, describe_misfit};
 use crate::projection::{due, empty_ledger, index_of, refusal_text, untaken};
 use crate::rollout::dependency;
 use crate::text::{bytes, cpus, node_name, replica_text};
@@ -219,7 +221,7 @@ fn describe_exclusion<'a>(
     let spec = waiting.spec;
     let more = match why {
         // For a constraint, show the node's actual value.
-        Misfit::Constraint(_) => Some(actual_value(candidate, spec)),
+        Misfit::Constraint(_) if describe_host_tie(why, spec).is_none() => Some(actual_value(candidate, spec)),
         Misfit::PortTaken(port) => holder(without, node, spec, *port).map(|by| alloc::format!("{by} has it")),
         _ => None,
     };
@@ -256,6 +258,18 @@ fn learnt(view: &View, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Resou
     is_learnable(spec).then(|| initial_reservation(view, &replica.service, spec, left))
 }
 
+/// Describes a constraint as something that a replica asks for.
+fn describe_constraint(constraint: &Constraint, spec: &ServiceSpec, stack: &StackName) -> String {
+    if let Some((_, path)) = spec.host_tie().filter(|(tie, _)| *tie == constraint) {
+        return alloc::format!("the {path} of {} (a constraint on node.hostname chooses another)", constraint.value);
+    }
+    match constraint.data().map(|volume| VolumeName::resolve(volume, stack)) {
+        Some(volume) if spec.is_in_memory(stack, &volume) => alloc::format!("the memory of {}", volume.describe()),
+        Some(volume) => alloc::format!("the data of volume {volume}"),
+        None => alloc::format!("constraint {constraint}"),
+    }
+}
+
 /// Describes a replica's resource requests and placement rules.
 fn asks(current: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<String> {
     let spec = &current.service.spec;
@@ -283,10 +297,7 @@ fn asks(current: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<
     words.extend((further.pids > 0).then(|| alloc::format!("{} processes", further.pids)));
     words.extend((further.disk_bytes > 0).then(|| alloc::format!("{} of disk", bytes(further.disk_bytes))));
     words.extend(spec.placing.devices.iter().map(request_text));
-    words.extend(spec.constraints.iter().map(|c| match c.data() {
-        Some(volume) => alloc::format!("the data of volume {}", VolumeName::resolve(volume, stack)),
-        None => alloc::format!("constraint {c}"),
-    }));
+    words.extend(spec.constraints.iter().map(|constraint| describe_constraint(constraint, spec, stack)));
     words.extend(spec.placing.max_per_node.map(|n| alloc::format!("at most {n} on a node")));
     words.extend(spec.placing.spread.iter().map(|label| alloc::format!("spread over {label}")));
     words.extend(spec.placing.skews.iter().map(|skew| alloc::format!("max_skew {}={}", skew.label, skew.most)));

@@ -127,6 +127,7 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
     let Some((id, group)) = view.group_of(volume) else {
         let mut groups = view.data_groups().values().filter(|group| group.home == home.node);
         let why = match groups.find_map(|group| group.excluded.get(volume)) {
+            _ if view.is_memory_home(volume, home) => Some("it lies in memory, and starts empty on any host"),
             _ if view.protection_of(volume).is_none() => None,
             Some(why) => Some(why.as_str()),
             None if home.implicit.is_some() && view.implicit_users(volume).next().is_some() => {
@@ -223,7 +224,8 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
         let group = view.group_of(volume);
         let (copy_state, mut notes) = describe_copy(view, &node.voters().voters, volume, home);
         notes.extend(group.and_then(|(id, _)| unarmed.get(&id)).cloned());
-        let level = view.protection_of(volume).map_or(ProtectionLevel::Off, |protection| protection.level);
+        let protection = view.protection_of(volume).filter(|_| !view.is_memory_home(volume, home));
+        let level = protection.map_or(ProtectionLevel::Off, |protection| protection.level);
         let fails_over = group.is_some_and(|(_, group)| view.wants_failover(group));
         let level = if fails_over { ProtectionLevel::Failover } else { level };
         VolumeRow {

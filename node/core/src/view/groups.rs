@@ -67,8 +67,7 @@ impl View {
             volumes.extend(self.ties(key, spec));
             volumes.extend(of_users.remove(*key).into_iter().flatten());
         }
-        let homes = volumes.iter().filter_map(|volume| self.volumes.get(volume));
-        let homes: BTreeSet<NodeId> = homes.map(|home| home.node).collect_set();
+        let homes: BTreeSet<NodeId> = volumes.iter().filter_map(|volume| self.locate_volume(volume)).collect_set();
         if homes.len() > 1 {
             return Err(Apart::Data);
         }

@@ -152,7 +152,7 @@ impl View {
     }
 
     /// True unless a node is known to violate a constraint of the specification.
-    fn meets_constraints(&self, spec: &ServiceSpec, node: NodeId) -> bool {
+    pub(super) fn meets_constraints(&self, spec: &ServiceSpec, node: NodeId) -> bool {
         let header = self.nodes.get(&node).and_then(|known| known.header.as_deref());
         header.is_none_or(|header| ConstraintSet::of(spec).violated(node, header).is_none())
     }

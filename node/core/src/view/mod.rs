@@ -18,6 +18,7 @@ pub(crate) mod implicit;
 mod in_force;
 mod job;
 mod manifest;
+mod memory;
 mod migration;
 pub mod mounts;
 pub(crate) mod moves;

@@ -181,7 +181,7 @@ impl View {
 
     /// The data on a node that has to move with these volumes.
     pub(crate) fn data_set<'a>(&self, node: NodeId, seeds: impl Iterator<Item = &'a VolumeName>) -> DataSet {
-        let here: Vec<_> = self.volumes_on(node).collect();
+        let here: Vec<_> = self.volumes_on(node).filter(|(name, home)| !self.is_memory_home(name, home)).collect();
         let together = self.groups().into_values().map(|group| (group.members.into_iter().collect(), Vec::new()));
         let mut links: Vec<_> = self.with_peers.iter().filter_map(|key| self.find_link(key)).chain(together).collect();
         links.extend(self.groups_on(node).map(|(_, group)| (Vec::new(), group.members.keys().cloned().collect())));

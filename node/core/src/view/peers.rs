@@ -54,6 +54,6 @@ impl View {
             return None;
         }
         let volumes = self.volumes_of_users().remove(peer)?;
-        dunlin_placement::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
+        dunlin_placement::first_home_elsewhere(&volumes, node, |volume| self.locate_volume(volume))
     }
 }

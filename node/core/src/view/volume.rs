@@ -13,6 +13,7 @@ use dunlin_placement as placement;
 use dunlin_placement::{Homes, Misfit};
 
 use super::apply::Change;
+use super::headers::live_headers;
 use super::{InForce, View};
 
 /// The volumes that specifications name, in both directions.
@@ -102,7 +103,10 @@ impl View {
 
     /// The volume homes in the form that placement needs.
     pub(crate) fn homes(&self) -> Homes {
-        let at = self.volumes.iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
+        let located =
+            self.volumes.iter().filter_map(|(name, home)| Some((name.clone(), self.locate_home(name, home)?)));
+        let mut at: BTreeMap<VolumeName, NodeId> = located.collect();
+        at.extend(self.locate_new_volumes_of_tied(&at));
         let tied =
             self.mounts_where(|volumes| volumes.len() > 1).filter(|(_, current, _)| !current.service.mode.is_global());
         let mut tied: Vec<Vec<VolumeName>> = tied.map(|(.., volumes)| volumes).collect();
@@ -131,6 +135,19 @@ impl View {
         homes.with_stacks(self.locate_growing_stacks(&new_folders)).with_new_folders(new_folders).with_groups(groups)
     }
 
+    /// The volumes that are not `located` yet, and that a service needs on the host whose own folder it mounts. Another
+    /// service must not create them elsewhere.
+    fn locate_new_volumes_of_tied(&self, located: &BTreeMap<VolumeName, NodeId>) -> Vec<(VolumeName, NodeId)> {
+        let is_new = |name: &VolumeName| !located.contains_key(name);
+        let mut found = Vec::new();
+        for (_, current, volumes) in self.mounts_where(|volumes| volumes.iter().any(is_new)) {
+            let Some((tie, _)) = current.service.spec.host_tie() else { continue };
+            let Some((node, _)) = live_headers(self).find(|(_, it)| it.name.as_str() == tie.value) else { continue };
+            found.extend(volumes.into_iter().filter(is_new).map(|name| (name, node)));
+        }
+        found
+    }
+
     /// The stacks that mount data without a home, each with the node of its other data or of its new folders.
     fn locate_growing_stacks(&self, new_folders: &BTreeMap<VolumeName, NodeId>) -> BTreeMap<StackName, NodeId> {
         let growing = self.mounts_where(|volumes| volumes.iter().any(|name| !self.volumes.contains_key(name)));
@@ -146,7 +163,7 @@ impl View {
     /// Why a replica cannot be on a node, if its data is on another.
     pub(crate) fn data_elsewhere(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) -> Option<Misfit> {
         let volumes = placement::required_volumes(replica, spec).chain(self.implicit_ties(&replica.service, spec));
-        placement::elsewhere(volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
+        placement::elsewhere(volumes, node, |volume| self.locate_volume(volume))
     }
 
     /// True if a node's claim on a replica is valid: the node is up, and no other node has the data.

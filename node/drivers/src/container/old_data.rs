@@ -51,7 +51,8 @@ pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
             && !matches!(spec.replica.slot, Slot::Node(_))
             && let Some(note) = old_copy::find_note(Path::new(&path))
         {
-            if is_listed_cache(&spec.implicit.caches, &mount.target) {
+            let is_memory = spec.memory.keys().any(|name| Path::new(&path).starts_with(&name.0));
+            if is_memory || is_listed_cache(&spec.implicit.caches, &mount.target) {
                 old_copy::remove_note(&resolve(&path)).map_err(io::Error::other)?;
                 // The note of an enclosing folder stays, and would invite its reader to delete the cache.
                 if old_copy::find_note(Path::new(&path)).is_none() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
+use dunlin_core::contract::paths::MemoryFolder;
 use dunlin_core::data::deploy::{Container, Finding, Inquiry, Kind, Occasion, Report, SlowFile};
 use dunlin_core::view::mounts::is_within;
 use dunlin_gossip::model::VolumeName;
@@ -20,7 +21,7 @@ use super::offers::on_thread;
 use super::volumes::sees_host;
 use crate::blocking::blocking;
 use crate::keeper::record;
-use crate::{Drivers, paths};
+use crate::{Drivers, memory_folders, paths};
 
 /// The label by which Docker Compose knows the containers of a project.
 const PROJECT: &str = "com.docker.compose.project";
@@ -70,7 +71,8 @@ impl Drivers {
             let running = running(&docker).await;
             (engine.find_renamed(&docker, &running, &inquiry.written).await, running)
         };
-        let (findings, (mut renamed, running)) = tokio::join!(findings(&docker, &inquiry.names, watch), writers);
+        let (findings, memory, (mut renamed, running)) =
+            tokio::join!(findings(&docker, &inquiry.names, watch), find_memory(&docker, &inquiry.folders), writers);
         let project = stack.as_ref().map(|stack| stack.as_str());
         // A deploy replaces the containers of its own stack.
         renamed.retain(|mount| mount.stack.as_deref() != project);
@@ -84,7 +86,7 @@ impl Drivers {
         let files = findings.iter().filter(|(_, found)| found.as_ref().is_some_and(|found| found.kind == Kind::File));
         let files = files.map(|(name, _)| name.0.clone()).collect();
         let databases = blocking(move || Ok(paths::select_databases(files))).await.unwrap_or_default();
-        Report { findings, containers, image_volumes, renamed, databases }
+        Report { findings, containers, image_volumes, renamed, databases, memory }
     }
 }
 
@@ -127,6 +129,20 @@ async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) ->
         findings.extend(paths(folders, watch).await);
     }
     findings
+}
+
+/// Finds out which folders lie in memory. A folder that cannot be inspected is left out.
+async fn find_memory(docker: &Docker, folders: &BTreeSet<String>) -> BTreeMap<String, Option<MemoryFolder>> {
+    if folders.is_empty() {
+        return BTreeMap::new();
+    }
+    let Ok(info) = call(docker.info()).await else { return BTreeMap::new() };
+    if !sees_host(&info).await {
+        return BTreeMap::new();
+    }
+    let look = |folder: String| memory_folders::inspect(Path::new(&folder)).ok().map(|found| (folder, found));
+    let looks = folders.iter().cloned().map(|folder| timeout(PATH_TIMEOUT, on_thread(move || look(folder))));
+    join_all(looks).await.into_iter().filter_map(|found| found.ok()?.ok()?).collect()
 }
 
 /// Adds the facts for which the files below a path have to be searched. Blocks.

@@ -25,6 +25,7 @@ use super::offers::locate;
 use super::old_data::check_old_copies;
 use super::report::is_local;
 use crate::blocking::blocking;
+use crate::memory_folders;
 use crate::mount_points::find_bare;
 
 /// The engine's built-in volume driver, which is the default.
@@ -205,6 +206,17 @@ async fn close_stack_folders(spec: &StartSpec) -> std::io::Result<()> {
     tokio::fs::set_permissions(folders::ROOT, std::os::unix::fs::PermissionsExt::from_mode(0o700)).await
 }
 
+/// Creates a start's missing folders in memory with their owners. The engine creates those that are still missing.
+async fn create_memory_folders(spec: &StartSpec) {
+    for (folder, owner) in spec.memory.iter().filter(|(name, _)| name.is_folder()) {
+        let Some(owner) = *owner else { continue };
+        let path = PathBuf::from(&folder.0);
+        if let Err(error) = blocking(move || memory_folders::create(&path, owner)).await {
+            tracing::warn!(%folder, %error, "cannot create a folder in memory with its owner");
+        }
+    }
+}
+
 /// The folder of a volume with data, as a start has found it.
 pub(crate) struct FoundVolume {
     name: VolumeName,
@@ -293,6 +305,7 @@ impl Engine {
             });
             checked.await.map_err(|error| StartFailure::Other(error.to_string()))?;
         }
+        create_memory_folders(spec).await;
         let mut spec = self.unpack(spec).await?;
         close_stack_folders(&spec).await.map_err(|error| StartFailure::Other(format!("{}: {error}", folders::ROOT)))?;
         self.mount_cluster_socket(&mut spec).await?;

@@ -266,6 +266,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         devices: Vec::new(),
         data: BTreeSet::new(),
         mount_points: [].into(),
+        memory: [].into(),
         implicit: Default::default(),
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),

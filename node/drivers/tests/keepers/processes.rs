@@ -239,6 +239,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         devices: Vec::new(),
         data: BTreeSet::new(),
         mount_points: [].into(),
+        memory: [].into(),
         implicit: Default::default(),
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),

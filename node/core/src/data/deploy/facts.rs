@@ -10,10 +10,10 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataOwner, DriverKind, Home, Service, ServiceName, StackName, VolumeName};
+use dunlin_gossip::model::{DataOwner, DriverKind, Home, NodeHeader, Service, ServiceName, StackName, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use crate::contract::paths::Finding;
+use crate::contract::paths::{Finding, MemoryFolder};
 use crate::view::View;
 use crate::view::mounts::{binds, list_enclosing};
 
@@ -27,6 +27,8 @@ pub struct Cluster {
     pub me: NodeId,
     /// The nodes that have a container engine, with their names.
     pub nodes: BTreeMap<NodeId, String>,
+    /// The headers of `nodes`, with the labels that operators have set.
+    pub headers: BTreeMap<NodeId, Arc<NodeHeader>>,
     /// The members of `nodes` that are down. They are not queried.
     pub down: BTreeSet<NodeId>,
     /// The recorded homes of all stacks.
@@ -48,6 +50,7 @@ impl Cluster {
         Self {
             me: NodeId([0; 16]),
             nodes: BTreeMap::new(),
+            headers: BTreeMap::new(),
             down: BTreeSet::new(),
             homes: BTreeMap::new(),
             implicit: BTreeMap::new(),
@@ -61,6 +64,7 @@ impl Cluster {
     #[must_use]
     pub fn of(view: &View, stack: Option<&StackName>) -> Self {
         let mut nodes = BTreeMap::new();
+        let mut headers = BTreeMap::new();
         let mut down = BTreeSet::new();
         for (node, known) in view.nodes().iter() {
             let Some(header) = known.header.as_ref().filter(|header| header.drivers.contains(&DriverKind::Docker))
@@ -68,6 +72,7 @@ impl Cluster {
                 continue;
             };
             nodes.insert(*node, header.name.to_string());
+            headers.insert(*node, Arc::clone(header));
             if matches!(known.state, Some(MemberState::Down | MemberState::Left)) {
                 down.insert(*node);
             }
@@ -92,6 +97,7 @@ impl Cluster {
         Self {
             me: view.me(),
             nodes,
+            headers,
             down,
             homes: view.volumes().clone(),
             implicit,
@@ -125,6 +131,9 @@ pub struct Inquiry {
     /// The paths that get a new writer. The report says which of them are in use under an earlier name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub written: BTreeSet<String>,
+    /// The folders of which the report says whether they lie in memory.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub folders: BTreeSet<String>,
 }
 
 /// The reason for an [`Inquiry`].
@@ -161,6 +170,10 @@ pub struct Report {
     /// The queried paths that are SQLite databases.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub databases: BTreeSet<String>,
+    /// The answer for each of [`Inquiry::folders`]: none for a file, and for a folder on a disk. Version 0.5.0 gives no
+    /// answers, so its folders count as data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub memory: BTreeMap<String, Option<MemoryFolder>>,
 }
 
 /// A writable mount of a running container, whose source has been renamed since the container started.

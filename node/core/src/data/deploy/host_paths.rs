@@ -26,6 +26,22 @@ const SYSTEM_FOLDERS: [&str; 5] = ["/etc", "/usr", "/var/cache", "/var/log", "/v
 const COMMON_FOLDERS: [&str; 9] =
     ["/home", "/media", "/mnt", "/opt", "/root", "/srv", "/var", "/var/lib", "/var/lib/dunlin"];
 
+/// The parts of [`SYSTEM_TREES`] and [`NO_DATA`] that differ between hosts: removable disks, and the files of containers.
+const HOST_TREES: [&str; 4] = ["/run/media", "/var/lib/containerd", "/var/lib/containers", "/var/lib/docker"];
+/// Folders that the distribution fills, beyond [`SYSTEM_TREES`].
+#[rustfmt::skip]
+const PACKAGED_TREES: [&str; 12] = [
+    "/etc/alternatives", "/etc/ca-certificates", "/etc/fonts", "/etc/pki/ca-trust", "/etc/pki/tls/certs",
+    "/usr/include", "/usr/lib64", "/usr/sbin", "/usr/share/ca-certificates", "/usr/share/fonts", "/usr/share/locale",
+    "/usr/src",
+];
+
+/// True for a path that serves a container equally well on any host: sockets, devices, time zones, programs.
+pub(super) fn is_alike_on_all_hosts(path: &str) -> bool {
+    let is_in = |trees: &[&str]| trees.iter().any(|tree| is_within(path, tree));
+    !is_in(&HOST_TREES) && (path == "/usr" || is_in(&SYSTEM_TREES) || is_in(&NO_DATA) || is_in(&PACKAGED_TREES))
+}
+
 /// The owner of a host path, as far as its name tells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PathOwner {

@@ -4,7 +4,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::model::{Constraint, FileTree, HostPathFacts, Purpose, Service};
+use dunlin_gossip::model::{Constraint, FileTree, FolderOwner, HostPathFacts, Purpose, Service};
 
 use super::facts::Cluster;
 use crate::view::mounts::{binds, list_enclosing};
@@ -24,6 +24,8 @@ pub(super) struct LastDeploy<'a> {
     pub(super) own: BTreeSet<String>,
     /// The findings about shares, disks and sockets.
     pub(super) facts: BTreeMap<&'a str, &'a HostPathFacts>,
+    /// The volumes and folders in memory, as specifications name them.
+    pub(super) memory: BTreeMap<&'a str, Option<FolderOwner>>,
 }
 
 impl<'a> LastDeploy<'a> {
@@ -32,6 +34,8 @@ impl<'a> LastDeploy<'a> {
         for service in cluster.in_force.values() {
             before.data.extend(data_folders(service).map(ToString::to_string));
             before.facts.extend(service.spec.host_paths.iter().map(|(path, facts)| (path.as_str(), facts)));
+            let memory = &service.spec.mount_findings.memory;
+            before.memory.extend(memory.iter().map(|(name, owner)| (name.as_str(), *owner)));
             for shipment in service.spec.workload.shipments() {
                 let trees = match shipment.purpose {
                     Purpose::Copy => &mut before.copies,

@@ -8,7 +8,7 @@
 //!
 //! Reading order: `facts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
-//! changed specifications), `notes`, `journals`, `protection`, `unnamed` and `obstacles` (the messages).
+//! changed specifications), `ties` (services that stay on their host), `notes`, `journals`, `protection`, `unnamed` and `obstacles` (the messages).
 
 mod apply;
 mod continuity;
@@ -25,6 +25,7 @@ mod paths;
 pub(crate) mod protection;
 #[cfg(test)]
 mod tests;
+mod ties;
 mod unnamed;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -37,15 +38,17 @@ use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_SPEC;
-use dunlin_gossip::model::{FileTree, Home, Service, ServiceName, StackName, VolumeName, Workload};
+use dunlin_gossip::model::{Constraint, FileTree, Home, Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 pub use facts::{Cluster, Container, FoundHome, Inquiry, Occasion, RenamedMount, Report, Survey, copy_name};
 pub use found_images::keep_images;
 pub use notes::{Note, check_home};
 pub use obstacles::Obstacle;
 pub use paths::SQLITE;
+use paths::memory::is_memory_volume;
 pub use paths::portable::may_ship_unasked;
 use paths::{Rules, Treatment};
+use ties::Ties;
 pub use unnamed::{UnnamedVolumes, describe_unnamed};
 
 use crate::contract::DeployOptions;
@@ -67,6 +70,8 @@ pub struct Deploy {
     fetched: BTreeMap<String, Option<FileTree>>,
     /// The project's folder, if the command line named it.
     folder: Option<String>,
+    /// True if the command runs on a machine that is no node.
+    is_remote: bool,
     /// The volumes and paths whose services may get other data.
     switch_data: BTreeSet<VolumeName>,
     /// Notes on the paths that were redirected to existing data.
@@ -125,9 +130,18 @@ impl Deploy {
     ) -> Self {
         // Over SSH, the folder is written as `HOST:/PATH`.
         let folder = options.folder.as_ref().and_then(|folder| folder.get(folder.find('/')?..)).map(normalize);
+        let is_remote = options.folder.as_ref().is_some_and(|folder| !folder.starts_with('/'));
         let switch_data = options.switch_data.clone();
-        let mut deploy =
-            Self { stack, services, paths, fetched: BTreeMap::new(), folder, switch_data, notes: Vec::new() };
+        let mut deploy = Self {
+            stack,
+            services,
+            paths,
+            fetched: BTreeMap::new(),
+            folder,
+            is_remote,
+            switch_data,
+            notes: Vec::new(),
+        };
         deploy.keep_paths(cluster);
         deploy
     }
@@ -136,7 +150,8 @@ impl Deploy {
     #[must_use]
     pub fn inquiry(&self, cluster: &Cluster) -> Option<Inquiry> {
         let survey = Survey::new();
-        let paths = Rules::new(self, cluster, &survey).open_paths().into_iter().map(VolumeName);
+        let rules = Rules::new(self, cluster, &survey);
+        let paths = rules.open_paths().into_iter().map(VolumeName);
         let continuity = Continuity { deploy: self, cluster, survey: &survey };
         let names: BTreeSet<VolumeName> =
             paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect_set();
@@ -144,11 +159,13 @@ impl Deploy {
         let is_new = cluster.in_force.is_empty() && has_containers;
         let written_before = list_written(cluster.in_force.values().map(|service| &**service));
         let written = &list_written(self.services.values()) - &written_before;
-        (is_new || !names.is_empty() || !written.is_empty()).then(|| Inquiry {
+        let folders = rules.list_memory_questions(&names);
+        (is_new || !names.is_empty() || !written.is_empty() || !folders.is_empty()).then(|| Inquiry {
             occasion: Occasion::Deploy(self.stack.clone()),
             names,
             images: BTreeSet::new(),
             written,
+            folders,
         })
     }
 
@@ -168,13 +185,17 @@ impl Deploy {
     /// # Errors
     /// All obstacles that the user has to resolve first.
     pub fn decide(mut self, cluster: &Cluster, survey: &Survey) -> Result<Decided, Vec<Obstacle>> {
-        let (treatments, services) = self.treat_paths(cluster, survey)?;
+        let (treatments, mut services) = self.treat_paths(cluster, survey)?;
         let Verdict { mut notes, mut obstacles, detached } =
             Continuity { deploy: &self, cluster, survey }.check(&services);
         notes.append(&mut self.notes);
+        let rules = Rules::new(&self, cluster, survey);
+        notes.extend(rules.mark_memory(&mut services));
         let mut found: BTreeMap<VolumeName, Option<NodeId>> = BTreeMap::new();
         for (path, treatment) in &treatments {
-            if let Treatment::NewData { home, .. } = treatment {
+            if let Treatment::NewData { home, .. } = treatment
+                && (home.is_some() || !rules.is_in_memory(path))
+            {
                 found.insert(VolumeName(path.clone()), *home);
             }
         }
@@ -186,7 +207,8 @@ impl Deploy {
                 Err(obstacle) => obstacles.push(obstacle),
             }
         }
-        notes.extend(notes::about_paths(&Rules::new(&self, cluster, survey), &treatments, &services));
+        notes.extend(Ties { rules: &rules, treatments: &treatments, found: &found }.apply(&mut services));
+        notes.extend(notes::about_paths(&rules, &treatments, &services));
         notes.extend(journals::warn(&self, survey));
         notes.extend(notes::about_found(&found, cluster, survey));
         let homes = self.found_homes(&services, found, survey);
@@ -224,10 +246,13 @@ impl Deploy {
         }
     }
 
-    /// The named volumes that tie a service to a node and have no home yet.
+    /// The named volumes that tie a service to a node, may have data, and have no home yet.
     fn homeless_volumes(&self, cluster: &Cluster) -> BTreeSet<VolumeName> {
         let tied = self.services.values().filter(|service| !service.mode.is_global());
-        let volumes = tied.flat_map(|service| service.spec.data(&self.stack));
+        let names = tied.flat_map(|Service { spec, .. }| {
+            spec.constraints.iter().filter_map(Constraint::data).filter(|name| !is_memory_volume(spec, name))
+        });
+        let volumes = names.map(|name| VolumeName::resolve(name, &self.stack));
         volumes.filter(|volume| !volume.is_folder() && !cluster.homes.contains_key(volume)).collect_set()
     }
 

@@ -50,6 +50,11 @@ pub enum Note {
     Missing { path: String },
     /// A service that may move writes to a path that is separate on each node.
     EachNodesOwn { service: ServiceKey, path: String },
+    /// A service stays on this node from now on, because it mounts that host's own path. `is_elsewhere` is true if the
+    /// deploy was made on another machine.
+    Tied { service: ServiceKey, path: String, node: String, has_data: bool, is_elsewhere: bool },
+    /// A volume or folder that has counted as data lies in memory.
+    NoLongerData { volume: VolumeName },
     /// A relative path is missing on the deploying host, so the content from the last deploy is kept.
     CopyKept { path: String },
     /// The content of an absolute path on this node is shipped.
@@ -92,6 +97,8 @@ impl Note {
         !matches!(
             self,
             Self::Found { .. }
+                | Self::Tied { has_data: false, is_elsewhere: false, .. }
+                | Self::NoLongerData { .. }
                 | Self::ImageKept { .. }
                 | Self::SlowToCopy(_)
                 | Self::MayChange { .. }
@@ -351,6 +358,24 @@ fn write_being_written(f: &mut fmt::Formatter<'_>, volume: &VolumeName, node: &s
     write!(f, "{} is being written to on {node}{by}; stop the writes before its services start", volume.describe())
 }
 
+fn write_tied(f: &mut fmt::Formatter<'_>, service: &ServiceKey, path: &str, node: &str, has_data: bool) -> fmt::Result {
+    let effect = if has_data { ", so its data cannot move or fail over" } else { "" };
+    write!(
+        f,
+        "{service} mounts the {path} of {node} and stays there{effect}; a constraint on node.hostname chooses another \
+         host, and `x-dunlin: {{shared: true}}` on the mount allows any"
+    )
+}
+
+fn write_not_copied(f: &mut fmt::Formatter<'_>, path: &str, node: &str) -> fmt::Result {
+    write!(
+        f,
+        "{path} is data on {node} and is not copied from here; `dunlin volume move` brings it here. If it holds no \
+         data, mount it :ro to have deploys replace it, with `--switch-data {}` if it has changed there",
+        quoted(path)
+    )
+}
+
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -405,13 +430,11 @@ impl fmt::Display for Note {
             Self::NoCache { service, target } => {
                 write!(f, "{service} keeps its data in {target} although it is a cache; mount it as '- {target}'")
             }
-            Self::NotCopied { path, node } => write!(
-                f,
-                "{path} is data on {} and is not copied from here; `dunlin volume move` brings it here. If it holds no \
-                 data, mount it :ro to have deploys replace it, with `--switch-data {}` if it has changed there",
-                place(node),
-                quoted(path)
-            ),
+            Self::NotCopied { path, node } => write_not_copied(f, path, place(node)),
+            Self::Tied { service, path, node, has_data, .. } => write_tied(f, service, path, node, *has_data),
+            Self::NoLongerData { volume } => {
+                write!(f, "{} lies in memory, so it gets no more copies and may start empty", volume.describe())
+            }
             Self::InsideData { path, node } => {
                 write!(f, "{path} lies in a folder with data on {}, and is not copied from here", place(node))
             }

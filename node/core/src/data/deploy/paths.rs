@@ -1,6 +1,7 @@
 //! Decides how to treat each mounted host path. `docs/src/design/storage.md` shows the rules as a table.
 
 mod existing;
+pub(super) mod memory;
 pub(super) mod portable;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -104,7 +105,8 @@ impl<'a> Rules<'a> {
             let usage = self.usage_of(path);
             // A path of the nodes may have become a share, or may need a home by now.
             let is_of_nodes = self.before.own.contains(path) || (self.before.created.contains(path) && usage.is_state);
-            if local.usage.is_shared || (is_of_nodes && PathOwner::of(path) != PathOwner::System) {
+            let may_change = PathOwner::of(path) != PathOwner::System || self.may_be_socket_folder(path);
+            if local.usage.is_shared || (is_of_nodes && may_change) {
                 return true;
             }
             if self.before.copies.contains_key(path) {
@@ -153,6 +155,9 @@ impl<'a> Rules<'a> {
         }
         if let Some(unchanged) = self.in_folder_with_home(path) {
             return Ok(unchanged);
+        }
+        if let Some(memory) = self.treat_memory(path)? {
+            return Ok(memory);
         }
         if let Some(portable) = self.treat_portable(path) {
             return Ok(portable);

@@ -30,6 +30,8 @@ type Levels = BTreeMap<VolumeName, ProtectionLevel>;
 struct MountedData {
     /// The volumes and folders that have a home, or will get one.
     homed: BTreeSet<VolumeName>,
+    /// The volumes and folders in memory.
+    memory: BTreeSet<VolumeName>,
     /// The writable host paths of which each node has its own.
     homeless: BTreeSet<String>,
 }
@@ -43,7 +45,10 @@ impl MountedData {
             let others = homed.iter().map(|name| &*name.0).chain(shipped.map(|it| &*it.source)).chain(NO_DATA);
             let writable = binds(spec).filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
             data.homeless.extend(writable.filter(|path| !others.clone().any(|other| is_within(path, other))));
-            data.homed.extend(homed.iter().cloned());
+            for name in homed.iter().cloned() {
+                let set = if spec.is_in_memory(stack, &name) { &mut data.memory } else { &mut data.homed };
+                set.insert(name);
+            }
         }
         data
     }
@@ -65,11 +70,11 @@ pub(crate) fn list_homeless(view: &View, stack: &StackName) -> BTreeSet<String> 
 /// The data without a home that some services of a stack write to.
 pub(crate) fn list_homeless_of(stack: &StackName, services: &[&Service]) -> BTreeSet<String> {
     let services = || services.iter().copied();
-    let MountedData { homed, mut homeless } = MountedData::of(stack, services());
+    let MountedData { homed, memory, mut homeless } = MountedData::of(stack, services());
     for mount in services().flat_map(|service| service.spec.workload.mounts()).filter(|mount| !mount.read_only) {
         if let MountSource::Volume(Volume { name: Some(name), .. }) = &mount.source {
             let name = VolumeName::resolve(name, stack);
-            homeless.extend((!homed.contains(&name)).then_some(name.0));
+            homeless.extend((!homed.contains(&name) && !memory.contains(&name)).then_some(name.0));
         }
     }
     homeless

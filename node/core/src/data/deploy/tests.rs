@@ -17,7 +17,9 @@ use crate::view::mounts::{self, is_within};
 mod continuity;
 mod existing;
 mod journals;
+mod memory;
 mod portable;
+mod ties;
 
 const BESIDE: PathUse = PathUse { is_beside: true, may_create: true, is_shared: false };
 const ABSOLUTE: PathUse = PathUse { is_beside: false, ..BESIDE };
@@ -129,7 +131,9 @@ impl World {
         if let Some(inquiry) = deploy.inquiry(&self.cluster) {
             for (node, report) in &self.survey {
                 let found = |name: &VolumeName| (name.clone(), report.findings.get(name).cloned().flatten());
-                survey.insert(*node, Report { findings: inquiry.names.iter().map(found).collect(), ..report.clone() });
+                let mut answer = Report { findings: inquiry.names.iter().map(found).collect(), ..report.clone() };
+                answer.memory.retain(|path, _| inquiry.folders.contains(path));
+                survey.insert(*node, answer);
             }
         }
         for path in deploy.list_sources(&self.cluster, &survey).into_keys() {
@@ -314,7 +318,7 @@ fn largest_file_is_refused_when_files_together_exceed_a_record() {
 
 #[test]
 fn paths_present_on_all_nodes_leave_the_service_unchanged() {
-    for (text, kind) in [("/run/docker.sock", Kind::Special), ("/etc/localtime:ro", Kind::File), ("/mnt", Kind::Folder)]
+    for (text, kind) in [("/run/docker.sock", Kind::Special), ("/etc/localtime:ro", Kind::File), ("/tmp", Kind::Folder)]
     {
         let path = text.trim_end_matches(":ro");
         let world = (1..=3).fold(World::new().mount("web", text, ABSOLUTE), |world, n| world.on(n, path, kind, &[n]));

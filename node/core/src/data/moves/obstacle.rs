@@ -42,7 +42,7 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
     let Some(candidate) = view.find_candidate(to).map(Candidate::without_learnt) else {
         return Some("the node is down".to_string());
     };
-    let mut there = view.volumes_on(to).map(|(name, _)| name);
+    let mut there = view.volumes_on(to).filter(|(name, home)| !view.is_memory_home(name, home)).map(|(name, _)| name);
     if let Some(other) = there.find(|other| set.members.keys().any(|name| are_nested(name, other))) {
         return Some(format!("{other} is in use there, and overlaps the data that would move"));
     }

@@ -51,6 +51,9 @@ pub(crate) fn order(
             [write_order(id, Some(&MoveOrder { may_replace, state: MoveState::Wanted, ..order.clone() }))].into()
         );
     }
+    if view.is_memory_home(volume, home) {
+        return Err(refuse("it lies in memory, and starts empty wherever its services run").into());
+    }
     if to == Some(from) {
         return Err(refuse("it is on that node already").into());
     }

@@ -22,6 +22,7 @@ mod forecasts;
 mod half_dead;
 mod holddown;
 mod holder;
+mod host_folders;
 mod implicit_data;
 mod jobs;
 mod learnt_reservations;

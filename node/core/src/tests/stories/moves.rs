@@ -5,6 +5,7 @@ use dunlin_gossip::rng::Seed;
 
 use super::copy_reports::{GROUP, run_with_films};
 use super::failures::{container, with_engines};
+use super::host_folders::with_sockets;
 use super::*;
 use crate::contract::{CopyCommand, MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, OrderEdit};
 use crate::query;
@@ -168,6 +169,21 @@ fn service_follows_its_data_and_comes_back() {
         world.run(2);
         assert_eq!(world.writers(), [to]);
         assert!(world.has_no_orders());
+    }
+}
+
+#[test]
+fn services_that_share_memory_follow_the_data_and_the_memory_stays() {
+    let services = [("db", with_sockets(mounting(&["data"]))), ("web", with_sockets(mounting(&[])))];
+    let (mut world, home) = World::new(&services);
+    let set = world.node(0).view().data_set(id(home), [volume("data")].iter());
+    assert!(set.members.keys().eq(&[volume("data")]), "{set:?}");
+
+    for to in [(home + 1) % 3, home] {
+        written(&world.order(to));
+        world.run(5);
+        assert_eq!(world.writers(), [to]);
+        assert_eq!(world.cluster.placed("web"), [("1".to_string(), to)]);
     }
 }
 

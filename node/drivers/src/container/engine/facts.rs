@@ -7,7 +7,7 @@ use std::{fs, io};
 use bollard::errors::Error;
 use bollard::models::{ContainerConfig, HealthConfig, ImageConfig, MountPoint};
 use dunlin_core::contract::{ContainerFacts, ImageCheck, StartFailure, StartSpec};
-use dunlin_core::view::mounts::is_cache;
+use dunlin_core::view::mounts::{is_cache, is_within};
 use dunlin_gossip::model::{CheckOverrides, HealthCheck, Image, Probe};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -70,10 +70,12 @@ impl Engine {
 /// Counts the writable volumes and folders without files. If there are some, also counts those with files.
 async fn count_mounts(mounts: Vec<MountPoint>, spec: &StartSpec) -> (u32, u32) {
     let mut folders = Vec::new();
-    for MountPoint { typ, source, destination, driver, rw, .. } in mounts {
+    for MountPoint { typ, name, source, destination, driver, rw, .. } in mounts {
         let is_bind = typ.as_deref() == Some("bind");
         let is_cache = destination.is_some_and(|target| is_cache(&spec.implicit.caches, &target));
-        if rw == Some(true) && !is_cache && (is_bind || driver.as_deref() == Some("local")) {
+        let origin = if is_bind { source.as_deref() } else { name.as_deref() };
+        let is_memory = origin.is_some_and(|it| spec.memory.keys().any(|memory| is_within(it, &memory.0)));
+        if rw == Some(true) && !is_cache && !is_memory && (is_bind || driver.as_deref() == Some("local")) {
             folders.extend(source.map(|source| (PathBuf::from(source), is_bind)));
         }
     }

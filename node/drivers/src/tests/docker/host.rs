@@ -187,6 +187,7 @@ impl Host {
             devices: Vec::new(),
             data: BTreeSet::new(),
             mount_points: [].into(),
+            memory: [].into(),
             implicit: Default::default(),
             peers: BTreeMap::new(),
             default_variables: BTreeSet::new(),

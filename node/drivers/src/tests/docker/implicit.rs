@@ -130,6 +130,7 @@ async fn report_names_the_volumes_of_an_image_that_the_engine_has() {
         names: [].into(),
         images,
         written: [].into(),
+        folders: [].into(),
     };
     let expected = [(image.name.clone(), ["/data".to_owned()].into())].into();
     assert_eq!(host.drivers.report(&inquiry).await.image_volumes, expected);

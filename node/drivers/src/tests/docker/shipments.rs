@@ -155,6 +155,7 @@ async fn replica_does_not_start_on_a_restore_that_is_under_way() {
         names,
         images: [].into(),
         written: [].into(),
+        folders: [].into(),
     };
     assert_eq!(host.drivers.report(&inquiry).await.containers.len(), 1);
     let start = |host: &Host, attempt| {

@@ -37,13 +37,16 @@ impl Rules<'_> {
     }
 
     /// True if a node has the path on a network file system. A bare mount point does not undo an earlier finding.
-    pub(super) fn is_on_network(&self, path: &str) -> bool {
+    pub(in crate::data::deploy) fn is_on_network(&self, path: &str) -> bool {
         self.before.facts.get(path).is_some_and(|facts| facts.is_on_network)
             || self.holders(path).iter().any(|(_, found)| found.is_on_network == Some(true))
     }
 
     /// The services of the deploy that mount a path, apart from global ones. Each comes with whether it writes there.
-    fn list_users<'a>(&'a self, path: &'a str) -> impl Iterator<Item = (&'a ServiceName, &'a Service, bool)> {
+    pub(super) fn list_users<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> impl Iterator<Item = (&'a ServiceName, &'a Service, bool)> {
         let placed = self.deploy.services.iter().filter(|(_, service)| !service.mode.is_global());
         placed.filter_map(move |(name, service)| {
             let mounts = binds(&service.spec).filter(|(other, ..)| other == path);
@@ -61,7 +64,7 @@ impl Rules<'_> {
     }
 
     /// True if the services that mount a path have different constraints, as the members of a database cluster do.
-    fn may_run_apart(&self, path: &str) -> bool {
+    pub(super) fn may_run_apart(&self, path: &str) -> bool {
         let mut rules: Vec<Vec<&Constraint>> = Vec::new();
         for (_, service, _) in self.list_users(path) {
             rules.push(service.spec.constraints.iter().filter(|constraint| constraint.data().is_none()).collect());

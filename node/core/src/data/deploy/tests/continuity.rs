@@ -290,8 +290,11 @@ fn folder_that_each_node_has_stays_on_one_after_volume_home_and_a_deploy() {
     let world =
         (1..=3).fold(World::new().mount("db", "/srv", ABSOLUTE), |world, n| world.on(n, "/srv", Kind::Folder, &[n]));
     let first = world.decide();
-    assert!(first.said().contains("run `dunlin volume home /srv NODE` and deploy again"));
-    assert_eq!(world.after(&first.services).home("/srv", 2).decide().folders("db"), ["/srv"]);
+    assert!(first.said().contains("mounts the /srv of n1 and stays there"));
+
+    let second = world.after(&first.services).home("/srv", 2).decide();
+    assert_eq!(second.folders("db"), ["/srv"]);
+    assert_eq!(second.spec("db").host_tie(), None);
 }
 
 #[test]

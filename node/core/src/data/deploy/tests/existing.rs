@@ -97,11 +97,12 @@ fn empty_folder_does_not_count_as_found_while_a_node_is_silent() {
 }
 
 #[test]
-fn paths_of_the_host_get_no_home_and_only_those_with_data_are_named() {
-    for (path, is_named) in [("/var/log", false), ("/etc/localtime", false), ("/home/ann", true), ("/etc/ssh", true)] {
+fn paths_of_the_host_get_no_home_and_no_written_data_is_left_behind() {
+    for (path, is_tied) in [("/var/log", true), ("/etc/localtime", false), ("/home/ann", true), ("/etc/ssh", true)] {
         let decided = on_each_node(path, Kind::Folder, |_| 0).decide();
         assert_eq!(decided.folders("db"), [""; 0], "{path}");
-        assert_eq!(!list_left_behind(&decided).is_empty(), is_named, "{path}");
+        assert_eq!(decided.spec("db").host_tie().is_some(), is_tied, "{path}");
+        assert_eq!(list_left_behind(&decided), [""; 0], "{path}");
     }
 }
 
