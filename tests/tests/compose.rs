@@ -154,7 +154,8 @@ fn failures_end_with_1_and_a_bare_name_means_the_project_of_the_folder() {
     assert!(why.contains("no-such-program-at-all"), "{why}");
     shell.expect("compose ps -a --services", "web\n");
 
-    let crashing = "services: {c: {image: busybox, command: [sh, -c, 'exit 3'], healthcheck: {test: 'exit 1'}}}";
+    let crashing = "services: {c: {image: busybox, restart: always, command: [sh, -c, 'exit 3'], \
+        healthcheck: {test: 'exit 1'}}}";
     let why = shell.expect(&format!("echo \"{crashing}\" | dunlin up -f - -p crash --wait"), "? 1\n");
     assert!(why.contains("crash/c.1 is restarting"), "{why}");
 

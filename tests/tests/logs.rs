@@ -107,5 +107,8 @@ fn logs_of_containers_merge_by_time_and_mark_restarts() {
     let cluster = Cluster::start(2);
     let status = cluster.nodes[0].json(&["status"]).expect("status");
     let _clean = ContainerCleanup(format!("dunlin.cluster={}", status["cluster"].as_str().expect("an id")));
-    assert_logs_have_time(&cluster, &format!("image: '{}', environment: {{FOLDER: /tmp}}", image.name));
+    assert_logs_have_time(
+        &cluster,
+        &format!("image: '{}', restart: always, environment: {{FOLDER: /tmp}}", image.name),
+    );
 }

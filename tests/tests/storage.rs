@@ -10,6 +10,7 @@ mod leaving;
 mod move_in;
 mod moves;
 mod old_images;
+mod one_offs;
 mod pauses;
 mod power;
 mod refused_release;

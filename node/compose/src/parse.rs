@@ -252,6 +252,7 @@ fn read_services(
         services.error(log, what, "split it into several stacks");
     }
     let mut folded: BTreeMap<String, Mark> = BTreeMap::new();
+    let mut without_restart = BTreeSet::new();
     let (mut found, mut without_count) = ParsedServices::default();
     let mut publishers: BTreeMap<(u16, Protocol), Vec<PortPublisher>> = BTreeMap::new();
     let mut written = BTreeMap::new();
@@ -260,7 +261,9 @@ fn read_services(
         let name = read_service_name(&member, &mut folded, log);
         let read = fields::service(&member, given, log);
         broken |= name.is_none() || read.is_none();
-        let Some(ParsedService { mut service, has_count, ports, rollout, places }) = read else { continue };
+        let Some(ParsedService { mut service, has_count, has_restart, ports, rollout, places }) = read else {
+            continue;
+        };
         if let Some(is_on) = has_port_variable {
             port_variable::choose(&mut service.spec, is_on);
         }
@@ -273,6 +276,9 @@ fn read_services(
             if !has_count && matches!(service.mode, Mode::Replicated(_)) {
                 without_count.insert(name.clone());
             }
+            if !has_restart {
+                without_restart.insert(name.clone());
+            }
             found.insert(name, (service, rollout));
         }
     }
@@ -281,7 +287,7 @@ fn read_services(
     fields::mark_together(&mut found);
     let port_requests = fields::take_port_requests(&mut found);
     pre_start::mark_jobs(services, &mut found);
-    fields::apply_compose_defaults(&mut found, &port_requests);
+    fields::apply_compose_defaults(&mut found, &port_requests, &without_restart);
     let (_, _, order, _) = given;
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.

@@ -331,18 +331,21 @@ impl Node {
         let is_published = self.has_published(&RecordId::allocation(self.me, id), |record| {
             record.allocation().is_some_and(|a| **a == own.record)
         });
+        let lends_volumes = own.record.lends_volumes;
         self.owned.insert(id, own);
         if !is_published {
             self.owned.stage_allocation(self.me, id);
         }
         match found {
+            Some(_) if lends_volumes => {}
             // Clear the run even if the driver does not know its exit status yet: no later step would clear it.
             Some(_) if ended => out.push(Output::Driver(DriverCommand::Clear { alloc: id })),
             Some(Adopted { attempt, exit: Some(exit), .. }) => {
                 self.on_exited(id, RunEnd { attempt, exit, at: wall }, now, out);
             }
             Some(_) if stopping => self.call_owned(now, out, |owned, call| owned.resume_stop(call, id)),
-            Some(_) | None => {}
+            Some(_) => self.call_owned(now, out, |owned, call| owned.watch_server(call, id)),
+            None => {}
         }
     }
 

@@ -245,6 +245,15 @@ impl Drivers {
             DriverCommand::Resume { alloc, attempt, until } => {
                 self.shared.dispatch(alloc, TaskCommand::Resume { attempt, until });
             }
+            DriverCommand::WatchPorts { alloc, image } => {
+                let shared = Arc::clone(&self.shared);
+                self.shared.runtime.spawn(async move {
+                    if shared.engine.wait_until_listening(alloc, &image).await {
+                        shared.emit(DriverEvent::Listening { alloc }).await;
+                    }
+                });
+            }
+            DriverCommand::MarkServer { alloc } => self.shared.engine.watches.waive_exit_code(alloc),
             DriverCommand::Clear { alloc } => {
                 let ended = self.shared.table.lock().clear(alloc);
                 if let Some(ended) = ended {

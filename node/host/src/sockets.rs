@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
+use std::path::PathBuf;
 
 use dunlin_gossip::model::Protocol;
 use dunlin_netlink::{Body, SockProtocol, bytes_at};
@@ -31,9 +31,25 @@ pub struct Socket {
 pub fn list(protocol: Protocol) -> Vec<Socket> {
     match protocol {
         // A kernel may lack the module `tcp_diag`.
-        Protocol::Tcp => query_tcp_listeners().unwrap_or_else(|_| read_tables(protocol)),
-        Protocol::Udp => read_tables(protocol),
+        Protocol::Tcp => query_tcp_listeners().unwrap_or_else(|_| read_tables("self", protocol)),
+        Protocol::Udp => read_tables("self", protocol),
     }
+}
+
+/// The listening TCP sockets or the UDP sockets in the network namespace of a process. Empty if the process is gone.
+#[must_use]
+pub fn list_in_namespace_of(pid: u32, protocol: Protocol) -> Vec<Socket> {
+    read_tables(&pid.to_string(), protocol)
+}
+
+/// True if a process has one of these sockets open.
+///
+/// # Errors
+/// The process is gone, or belongs to another user.
+pub fn is_any_open_in(sockets: &[Socket], pid: u32) -> io::Result<bool> {
+    let links: Vec<PathBuf> = sockets.iter().map(|socket| format!("socket:[{}]", socket.inode).into()).collect();
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+    Ok(files.any(|file| fs::read_link(file.path()).is_ok_and(|target| links.contains(&target))))
 }
 
 /// Asks the kernel for the listeners alone. For `/proc/net/tcp` it walks its whole hash table of connections.
@@ -60,10 +76,11 @@ fn parse_listener(message: &[u8]) -> Option<Socket> {
     Some(Socket { ip, port, is_connected: false, inode })
 }
 
-fn read_tables(protocol: Protocol) -> Vec<Socket> {
+/// Reads the tables of a process, which is an id or `self`.
+fn read_tables(process: &str, protocol: Protocol) -> Vec<Socket> {
     let mut sockets = Vec::new();
     for suffix in ["", "6"] {
-        let Ok(table) = File::open(format!("/proc/net/{}{suffix}", protocol.as_str())) else { continue };
+        let Ok(table) = File::open(format!("/proc/{process}/net/{}{suffix}", protocol.as_str())) else { continue };
         // The kernel lists the listeners first. The connections that follow may be a million.
         let lines = BufReader::new(table).lines().skip(1).map_while(Result::ok);
         sockets.extend(lines.map_while(|line| parse(&line, protocol)));
@@ -100,11 +117,7 @@ impl Socket {
     /// process goes first, because systemd has copies of an agent's DNS sockets.
     #[must_use]
     pub fn find_process(&self) -> Option<(u32, String)> {
-        let link = format!("socket:[{}]", self.inode);
-        let has_socket = |pid: &u32| {
-            let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == Path::new(&link)))
-        };
+        let has_socket = |pid: &u32| is_any_open_in(&[*self], *pid).unwrap_or(false);
         let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let pid = std::iter::once(std::process::id()).chain(pids).find(has_socket)?;
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
@@ -136,7 +149,7 @@ mod tests {
             let listener = TcpListener::bind(address).unwrap();
             let at = listener.local_addr().unwrap();
             let is_it = |socket: &Socket| socket.port == at.port() && socket.ip == at.ip().to_canonical();
-            let expected = read_tables(Protocol::Tcp).into_iter().find(is_it).expect("/proc lists it");
+            let expected = read_tables("self", Protocol::Tcp).into_iter().find(is_it).expect("/proc lists it");
             assert!(list(Protocol::Tcp).contains(&expected), "{address}");
         }
     }

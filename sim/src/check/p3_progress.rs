@@ -123,8 +123,10 @@ fn check_global(world: &World, service: &ServiceKey, specification: &Service) ->
 /// True if a replica exited by itself, and its restart policy makes that exit final or limits the restarts.
 fn may_stay_ended(world: &World, replica: &ReplicaKey, service: &Service) -> bool {
     let restart = &service.spec.restart;
+    let is_task = service.spec.restarts_only_server && service.mode.count() == Some(1) && service.spec.ports.is_empty();
     let is_final = |succeeded: bool| match restart.condition {
         RestartCondition::None => true,
+        RestartCondition::OnFailure if is_task => true,
         RestartCondition::OnFailure => succeeded || restart.max_attempts.is_some(),
         RestartCondition::Any => restart.max_attempts.is_some(),
     };

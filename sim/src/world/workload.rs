@@ -276,6 +276,8 @@ impl Processes {
                 vec![Effect::Report { after: rng.range(ATTACH), event }]
             }
             // Simulated workloads have no engine, and so no unnamed volumes.
+            // A simulated workload listens only on the ports of its service.
+            DriverCommand::WatchPorts { .. } | DriverCommand::MarkServer { .. } => Vec::new(),
             DriverCommand::Recorded(_) | DriverCommand::Protect(_) => Vec::new(),
             DriverCommand::Clear { alloc } | DriverCommand::Forget { alloc } => {
                 if self.all.get(&alloc).is_some_and(|p| matches!(p.stage, Stage::Ended(_))) {

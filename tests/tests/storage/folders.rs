@@ -8,7 +8,7 @@ use super::standby::wait_for_problem;
 use super::support::{IDLE, host_of, inside, remedy, run, until_shown, wait_for_writes};
 
 fn deploy(host: &Machine, stack: &str, mounts: &str) {
-    host.deploy(stack, &format!("services:\n  db: {{image: busybox, {IDLE}, volumes: [{mounts}]}}"));
+    host.deploy(stack, &format!("services:\n  db: {{image: busybox, restart: always, {IDLE}, volumes: [{mounts}]}}"));
 }
 
 #[test]

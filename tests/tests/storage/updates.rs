@@ -34,6 +34,7 @@ services:
   app:
     image: app:VERSION
     pull_policy: never
+    restart: always
     environment: {PGHOST: db, PGUSER: postgres}
     healthcheck: {test: [CMD, test, -e, /tmp/writes], interval: 1s, start_period: 5m}
     depends_on: {db: {condition: service_healthy}}

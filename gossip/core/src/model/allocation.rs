@@ -215,6 +215,11 @@ pub struct Allocation {
     pub awaits_image_check: bool,
     /// The replica's start on empty data, while that runs or after it has failed.
     pub first_start: Option<Box<FirstStart>>,
+    /// True if its container, or an earlier one of its replica, has listened on a port. Nodes look only where that
+    /// decides on restarts.
+    pub has_listened: bool,
+    /// True if it has ended, and keeps its container for the services that name it in `volumes_from`.
+    pub lends_volumes: bool,
 }
 
 impl Allocation {
@@ -247,6 +252,8 @@ impl Allocation {
             image_health: None,
             awaits_image_check: false,
             first_start: None,
+            has_listened: false,
+            lends_volumes: false,
         }
     }
 
@@ -314,6 +321,7 @@ impl Allocation {
             && self.host_name == other.host_name
             && (&self.image_health, self.awaits_image_check) == (&other.image_health, other.awaits_image_check)
             && self.first_start == other.first_start
+            && (self.has_listened, self.lends_volumes) == (other.has_listened, other.lends_volumes)
     }
 }
 

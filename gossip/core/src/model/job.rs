@@ -147,8 +147,8 @@ impl Mode {
     }
 }
 
-/// The result of a job's slot. A finished slot does not run again. The node that ran it writes the record, which
-/// outlives that node.
+/// The result of a job's slot, or of a service's replica that has ended for good. A finished slot does not run again.
+/// The node that ran it writes the record, which outlives that node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotResult {
     /// The finished replica.

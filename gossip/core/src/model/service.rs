@@ -151,6 +151,9 @@ pub struct ServiceSpec {
     pub spares_only_replica: bool,
     /// True if the replicas of earlier revisions stop before a job starts for which this revision waits.
     pub stops_for_jobs: bool,
+    /// True if its condition, which is then `OnFailure`, restarts only a server after a crash. Any other replica
+    /// restarts only if its host or its node has ended the run.
+    pub restarts_only_server: bool,
 }
 
 impl ServiceSpec {
@@ -213,6 +216,7 @@ impl ServiceSpec {
             pre_start_for: None,
             spares_only_replica: false,
             stops_for_jobs: false,
+            restarts_only_server: false,
         }
     }
 }

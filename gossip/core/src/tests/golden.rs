@@ -1108,6 +1108,13 @@ fn rules_for_checks_and_jobs_keep_their_bytes() {
 }
 
 #[test]
+fn facts_for_the_default_restart_policy_keep_their_bytes() {
+    extends(&hello(), &[], |s| s.restarts_only_server = true, "eeeeef010f0101");
+    extends(&claim(), &[], |a| a.has_listened = true, "eeeeef010b0101");
+    extends(&claim(), &[], |a| a.lends_volumes = true, "eeeeef010c0101");
+}
+
+#[test]
 fn shared_names_keep_their_bytes() {
     let stack = StackName::new("b").unwrap();
     extends(&hello(), &[], |s| s.shared_names = vec![("a".into(), stack.clone())], "eeeeef010c050101610162");

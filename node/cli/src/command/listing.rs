@@ -8,6 +8,7 @@ use dunlin_api::{
     AllocationRow, Endpoint, GetStatus, ListAllocations, ListNodes, ListServices, ListStacks, ListUsage, NoBody,
     NodeRow, ServiceRow, StackRow, UsageRow, read_lenient,
 };
+use dunlin_core::query::ServiceState;
 use dunlin_core::text::cpus;
 use dunlin_gossip::model::{Phase, ServiceKind};
 use serde::de::DeserializeOwned;
@@ -103,6 +104,9 @@ fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
                 (format!("{}, {}", row.kind, row.state), row.succeeded, cell(""))
             }
             _ if row.stopped_replicas.is_some() => (format!("{}, stopped", row.kind), row.ready, cell("")),
+            _ if matches!(row.state(), Some(ServiceState::Complete | ServiceState::Failed)) => {
+                (format!("{}, {}", row.kind, row.state), row.ready, cell(""))
+            }
             _ => (cell(&row.kind), row.ready, row.updated.to_string()),
         };
         table.row(vec![

@@ -83,6 +83,10 @@ fn write_mode(service: &Service, out: &mut Mapping) {
 }
 
 fn write_restart(spec: &ServiceSpec, default: &ServiceSpec, out: &mut Mapping) {
+    // Only a file without any restart policy has this one.
+    if spec.restarts_only_server {
+        return;
+    }
     let restart = &spec.restart;
     let condition = match restart.condition {
         RestartCondition::None => "no",

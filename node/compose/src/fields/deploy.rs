@@ -44,6 +44,8 @@ pub(crate) struct Deploy {
     pub(crate) demand: ResourceSettings,
     pub(crate) constraints: Vec<(Constraint, Place)>,
     pub(crate) restart: RestartPolicy,
+    /// The file has `restart` or `restart_policy`.
+    pub(crate) has_restart: bool,
 }
 
 /// Reads `deploy` and `restart`. `cron` is the service's schedule. `is_awaited` is true if another service waits for
@@ -68,6 +70,7 @@ pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, is_awaited: bool,
         demand,
         constraints,
         restart: restart_policy(get("restart_policy"), restart, mode, log),
+        has_restart: restart.is_some() || get("restart_policy").is_some(),
     }
 }
 

@@ -4,7 +4,7 @@
 
 use alloc::collections::BTreeSet;
 
-use dunlin_gossip::model::{Probe, RolloutPolicy, Service, ServiceName, ServiceSpec, UpdatePolicy};
+use dunlin_gossip::model::{Probe, RestartCondition, RolloutPolicy, Service, ServiceName, ServiceSpec, UpdatePolicy};
 
 use crate::parse::Services;
 
@@ -25,7 +25,11 @@ pub(crate) fn take_port_requests(services: &mut Services) -> BTreeSet<ServiceNam
 
 /// Applies the rules to all containers of a file. Call it after the steps of `pre_start` are marked, since they run
 /// again when the hash of their service changes.
-pub(crate) fn apply_compose_defaults(services: &mut Services, port_requests: &BTreeSet<ServiceName>) {
+pub(crate) fn apply_compose_defaults(
+    services: &mut Services,
+    port_requests: &BTreeSet<ServiceName>,
+    without_restart: &BTreeSet<ServiceName>,
+) {
     for (name, (service, policy)) in services {
         if service.spec.workload.image().is_none() {
             continue;
@@ -36,6 +40,11 @@ pub(crate) fn apply_compose_defaults(services: &mut Services, port_requests: &BT
         if service.mode.job().is_none() {
             service.spec.spares_only_replica = has_compose_check(&service.spec) && !asks_for_healing(&service.spec);
             service.spec.stops_for_jobs = stops_for_jobs(service, policy);
+            if without_restart.contains(name) {
+                // A node that does not know the flag reads `on-failure`, which does not repeat a success either.
+                service.spec.restart.condition = RestartCondition::OnFailure;
+                service.spec.restarts_only_server = true;
+            }
         }
     }
 }

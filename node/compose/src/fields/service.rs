@@ -38,6 +38,8 @@ pub(crate) struct ParsedService {
     pub(crate) service: Service,
     /// The file states the number of replicas.
     pub(crate) has_count: bool,
+    /// The file states a restart policy.
+    pub(crate) has_restart: bool,
     pub(crate) ports: Vec<Port>,
     pub(crate) rollout: RolloutPolicy,
     pub(crate) places: RulePlaces,
@@ -145,7 +147,14 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     autoscale::check_canaries(scaling, &service, &rollout, log);
     check_majority(dunlin_fields.as_ref(), &service, &rollout, log);
     check_start_first(deploy_fields.as_ref(), &service, &ports, &rollout, log);
-    Some(ParsedService { service, has_count: deploy.has_count, ports, rollout, places })
+    Some(ParsedService {
+        service,
+        has_count: deploy.has_count,
+        has_restart: deploy.has_restart,
+        ports,
+        rollout,
+        places,
+    })
 }
 
 /// Reads `ports`, `x-dunlin.ports` and `expose`.

@@ -199,6 +199,20 @@ fn process_accepts_user_and_refuses_container_keys() {
 }
 
 #[test]
+fn only_a_container_without_a_restart_policy_restarts_only_as_a_server() {
+    for keys in ["", "restart: ''", "ports: [80]", "deploy: {replicas: 2}"] {
+        assert!(image(keys).spec.restarts_only_server, "{keys}");
+    }
+    for keys in ["restart: on-failure", "deploy: {restart_policy: {delay: 1s}}", "deploy: {mode: replicated-job}"] {
+        assert!(!image(keys).spec.restarts_only_server, "{keys}");
+    }
+    assert_eq!(image("deploy: {restart_policy: {delay: 1s}}").spec.restart.condition, RestartCondition::Any);
+
+    let process = parse_ok(&wrap("command: [x]")).services.into_values().next().expect("one service").spec;
+    assert_eq!((process.restart.condition, process.restarts_only_server), (RestartCondition::Any, false));
+}
+
+#[test]
 fn only_a_compose_check_without_autoheal_spares_the_only_replica() {
     assert!(image("healthcheck: {test: x}").spec.spares_only_replica);
     assert!(!image("healthcheck: {test: x}\nlabels: [autoheal=true]").spec.spares_only_replica);

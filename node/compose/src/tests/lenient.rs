@@ -31,7 +31,7 @@ fn equivalent_spelling_is_accepted_without_warning() {
         ("cpus: 0.0625", "cpus: 0.063"),
         ("deploy: {resources: {limits: {cpus: '0.0', memory: 0M, pids: -1}}}", ""),
         ("deploy: {placement: {max_replicas_per_node: 0, preferences: [spread: node.id]}}", ""),
-        ("deploy: {restart_policy: {window: 0s}}", ""),
+        ("deploy: {restart_policy: {window: 0s}}", "restart: always"),
         ("healthcheck: {test: x, interval: 0s, timeout: 0s, retries: 0}", "healthcheck: {test: x}"),
         ("healthcheck: {test: x, disable: true}", "healthcheck: {test: [NONE]}"),
         ("healthcheck: {test: [], retries: 0}", ""),

@@ -167,7 +167,7 @@ fn omitted_keys_get_defaults() {
     let spec = image("").spec;
     assert_eq!(spec.reservation, Resources::DEFAULT_REQUEST);
     assert_eq!(spec.limits, Resources::default());
-    assert_eq!(spec.restart.condition, RestartCondition::Any);
+    assert_eq!(spec.restart.condition, RestartCondition::OnFailure);
     assert_eq!(spec.restart.max_attempts, None);
     assert_eq!(spec.stop.signal, "SIGTERM");
     assert_eq!(spec.stop.grace, Duration::from_secs(10));

@@ -89,6 +89,7 @@ fn list_admin_settings(stack: &StackName, spec: &ServiceSpec) -> BTreeSet<&'stat
         port_variable: _, pre_start_for: _, spares_only_replica: _, stops_for_jobs: _,
         // Data counts as memory only if all its services say so.
         mount_findings: _,
+        restarts_only_server: _,
         // The node overwrites this one.
         shared_names: _,
     } = spec;

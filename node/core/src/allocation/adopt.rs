@@ -110,5 +110,6 @@ impl OwnAllocations {
             own.begin_checks(call.now);
         }
         self.publish(call, id, Urgency::Now);
+        self.watch_server(call, id);
     }
 }

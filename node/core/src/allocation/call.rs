@@ -77,7 +77,7 @@ pub(crate) enum Effect {
         fault: Option<String>,
         at: Wall,
     },
-    /// An allocation has ended for good, so a slot of a job may have finished.
+    /// An allocation has ended for good, so its slot may need a finish record.
     Finished,
 
     /// The scheduler should judge a replica again.

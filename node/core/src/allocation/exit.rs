@@ -29,6 +29,7 @@ impl OwnAllocation {
         self.uptime.end(call.now);
         let ran = call.now.since(self.started);
         let verdict = match &self.service {
+            Some(_) if self.is_final_crash(call.view, exit) => Verdict::Final(false),
             Some(service) => self.restarts.on_exit(&service.spec.restart, exit, ran, self.well),
             None => Verdict::Exhausted,
         };
@@ -110,6 +111,7 @@ impl OwnAllocations {
             }
             Verdict::Final(has_succeeded) => {
                 own.step(if has_succeeded { Trigger::ExitOk } else { Trigger::ExitFailed });
+                own.record.lends_volumes = own.job().is_none() && call.view.has_volume_users(&replica.service);
                 own.durability = Durability::Staged;
                 self.publish(call, id, Urgency::Now);
                 call.effects.extend([Effect::Sweep, Effect::Finished]);

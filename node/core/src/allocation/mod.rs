@@ -9,7 +9,7 @@
 //! | `state`, `stop_state`, `run` | Define the phases of an allocation, and the ways in which a run stops. |
 //! | `start`, `retry`, `adopt`, `relief` | Start a run, or take one over. |
 //! | `stop`, `linger`, `stuck`, `stray`, `shed` | Stop a run. |
-//! | `exit`, `restart`, `ending`, `job` | Decide what follows the end of a run. |
+//! | `exit`, `restart`, `server`, `ending`, `job` | Decide what follows the end of a run. |
 //! | `checks`, `health`, `probe`, `uptime`, `first_start`, `pause` | Decide whether a run is ready. |
 //! | `address`, `routing`, `port_scan`, `peers`, `env` | Connect a run. |
 //! | `fetch`, `pull`, `learn`, `host_faults` | Follow its image, its usage and its host. |
@@ -44,6 +44,7 @@ mod restart;
 mod retry;
 mod routing;
 mod run;
+pub(crate) mod server;
 mod shed;
 mod start;
 mod state;

@@ -1,6 +1,6 @@
 //! The allocations that this node saw end most recently, so that people can still find their output.
 //!
-//! The list is in memory only, and no decision reads it.
+//! The list is in memory only. A new claim reads from it whether its replica is a [server](super::server).
 
 use alloc::collections::VecDeque;
 
@@ -18,12 +18,13 @@ pub(crate) struct PastAllocation {
     pub(crate) revision: RevisionId,
     pub(crate) epoch: Epoch,
     pub(crate) restarts: u32,
+    pub(crate) has_listened: bool,
 }
 
 impl PastAllocation {
     pub(crate) fn new(node: NodeId, alloc: &Allocation) -> Self {
-        let Allocation { revision, epoch, restarts, .. } = *alloc;
-        Self { node, replica: alloc.replica.clone(), revision, epoch, restarts }
+        let Allocation { revision, epoch, restarts, has_listened, .. } = *alloc;
+        Self { node, replica: alloc.replica.clone(), revision, epoch, restarts, has_listened }
     }
 
     pub(crate) fn id(&self) -> AllocId {

@@ -120,6 +120,7 @@ impl OwnAllocations {
         let is_urgent = !own.has_own_check() || own.record.first_start.is_some();
         self.publish(call, id, Urgency::now_if(is_urgent));
         self.lift_refusals_after_start(call, id);
+        self.watch_server(call, id);
         self.send_health_check(call, id);
     }
 

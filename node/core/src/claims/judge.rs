@@ -83,7 +83,10 @@ impl Scheduler {
         }
         let is_current = record.revision == current.revision;
         if has_ended(record) && (is_current || cluster.view.unmet_dependency(&replica.service).is_some()) {
-            return Judgement::Keep;
+            return judge_ended(cluster, record, &current.service.spec);
+        }
+        if is_current && own.has_ended_elsewhere(cluster.view) {
+            return stop("it has run to its end on another node");
         }
         if !is_current && cluster.view.is_stopped_for_migration(&replica.service) {
             return wait_for_image(cluster, own, current, false).unwrap_or_else(|| stop("makes way for its migration"));
@@ -182,6 +185,21 @@ impl Scheduler {
             stop(CANNOT_REPLACE)
         }
     }
+}
+
+/// Keeps an ended allocation, unless the users of its volumes need its container on another node.
+fn judge_ended(cluster: Snapshot<'_>, record: &Allocation, spec: &ServiceSpec) -> Judgement {
+    let view = cluster.view;
+    if !view.is_lending(record) {
+        return Judgement::Keep;
+    }
+    if let Some(misfit) = cluster.cannot_stay(&record.replica, spec) {
+        return Judgement::Stop(misfit.to_string());
+    }
+
+    let service = &record.replica.service;
+    let has_data = !view.ties(service, spec).is_empty() || view.volumes_of_users().contains_key(service);
+    if view.is_drained(cluster.me) && !has_data { stop("its node is drained") } else { Judgement::Keep }
 }
 
 /// Stops a replica whose group runs on another node, as can happen after a partition. A job finishes where it is.

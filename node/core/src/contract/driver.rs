@@ -11,8 +11,9 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, CheckOverrides, DataOwner, DriverKind, FolderOwner, HealthCheck, HostAddresses, HostIps, ImagePull, Port,
-    PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, CheckOverrides, DataOwner, DriverKind, FolderOwner, HealthCheck, HostAddresses, HostIps, Image, ImagePull,
+    Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName,
+    Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -87,6 +88,19 @@ pub enum DriverCommand {
         token: u64,
         /// The check to run.
         trial: Box<ProbeRequest>,
+    },
+    /// Watches the running container of an allocation until it listens on a port, and then replies `Listening`.
+    WatchPorts {
+        /// The allocation.
+        alloc: AllocId,
+        /// The container as its service describes it.
+        image: Box<Image>,
+    },
+    /// Says that a running container is a server, so that a quick report of its exit matters more than the exit code.
+    /// There is no reply.
+    MarkServer {
+        /// The allocation.
+        alloc: AllocId,
     },
     /// Cleans up an allocation whose final exit is recorded on the node's disk. Only its logs stay, and streams that
     /// follow them end.
@@ -375,6 +389,11 @@ pub enum DriverEvent {
         attempt: u32,
         /// Its own address, if it has one that other nodes can reach.
         instance: Option<IpAddr>,
+    },
+    /// The reply to `WatchPorts`: the container listens on a port.
+    Listening {
+        /// The allocation.
+        alloc: AllocId,
     },
     /// An allocation could not be started.
     StartFailed {

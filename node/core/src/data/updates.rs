@@ -127,7 +127,7 @@ fn is_failing(view: &View, key: &ServiceKey, current: &InForce, wall: Wall) -> b
             || (it.is_updated() && it.last_exit.as_ref().is_none_or(|exit| exit.at.plus(STEADY_RUN) <= wall))
     });
     let should_run = mode.cron().is_none() && mode.count() != Some(0) && view.stop_of(key).is_none();
-    should_run && !is_working && !view.finished(key).any(|end| end.succeeded)
+    should_run && !is_working && !view.finished(key).chain(view.list_ends(key)).any(|end| end.succeeded)
 }
 
 /// The last deploy that no rollback with data has undone. The undo of a rollback brings its deploys back.

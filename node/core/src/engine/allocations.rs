@@ -56,6 +56,9 @@ impl Node {
                 self.failover.on_run_changed(now);
                 self.call_owned(now, out, |owned, call| owned.on_started(call, alloc, attempt, instance, wall));
             }
+            DriverEvent::Listening { alloc } => {
+                self.call_owned(now, out, |owned, call| owned.on_listening(call, alloc))
+            }
             DriverEvent::StartFailed { alloc, attempt, failure } => {
                 self.call_owned(now, out, |owned, call| owned.on_start_failed(call, alloc, attempt, failure, wall));
             }

@@ -3,7 +3,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{FloatingAddress, Phase, ReplicaKey, RouteSettings, ServiceKey, Slot};
+use dunlin_gossip::model::{FloatingAddress, ReplicaKey, RouteSettings, ServiceKey, Slot};
 
 use super::Node;
 use crate::access::users;
@@ -57,8 +57,8 @@ fn capture_service(node: &Node, key: &ServiceKey) -> Option<SavedService> {
     if service.spec.labels.contains_key(RUN_OF_LABEL) || is_unnamed(&key.service, service) {
         return None;
     }
-    let phases = || view.of_service(key).map(|(.., alloc)| alloc.phase);
-    let has_exited = phases().next().is_some() && phases().all(|phase| phase == Phase::Exited);
+    let has_exited = !view.list_ended_slots(key).is_empty()
+        && !view.of_service(key).any(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(node));
     let read_host_name = |slot| {
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Number(slot) };
         Some((slot, host_names::read(node.gossip().state(), &replica)?))

@@ -8,6 +8,7 @@ use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
 use crate::allocation::OwnAllocations;
+use crate::allocation::server::has_listened_before;
 use crate::claims::admission::{AdmitError, NewClaim};
 use crate::claims::holddown;
 use crate::claims::judge::{CANNOT_REPLACE, Judgement};
@@ -126,7 +127,9 @@ impl Node {
         if !self.write_homes(homes, now, wall) {
             return None;
         }
-        let (id, own) = claim.allocate(self.snapshot(), grant, now, wall);
+        let (id, mut own) = claim.allocate(self.snapshot(), grant, now, wall);
+        own.record.has_listened =
+            spec.restarts_only_server && has_listened_before(&self.view, &self.past, replica, claim.current.revision);
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
         self.scheduler.on_allocation(&self.view, None, Some(&own.record), now);
         self.owned.insert(id, own);

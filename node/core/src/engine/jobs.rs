@@ -1,4 +1,4 @@
-//! Records that an own slot of a job has finished, and opens the next slots.
+//! Records that an own slot of a job has finished or a replica has ended, and opens the next slots of jobs.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -51,7 +51,16 @@ impl Node {
         self.crons.mark(service);
         self.release_dependents(Some(service));
         let Some(current) = self.view.services().get(service).cloned() else { return };
-        let Some(job) = current.service.mode.job() else { return };
+        let Some(job) = current.service.mode.job() else {
+            // A node that knows no ends of services deletes them, so the owner of an ended replica writes it again.
+            if self.view.find_end(replica, current.revision).is_none() {
+                for id in self.snapshot().own_of(replica) {
+                    self.jobs.reported.remove(&id);
+                    self.jobs.schedule_check(now);
+                }
+            }
+            return;
+        };
         if job.parallelism > 0 {
             let pause = self.gossip.spread_time().clamp(OPENING_PAUSE.0, OPENING_PAUSE.1);
             self.jobs.opening.entry(service.clone()).or_insert(now + pause);
@@ -145,9 +154,13 @@ impl Node {
     /// The finish record for a claim of `node`. None if the finish is already known or no longer relevant.
     fn finish_record(&self, node: NodeId, record: &Allocation, code: Option<i32>, wall: Wall) -> Option<SlotResult> {
         let current = self.view.wanted(&record.replica)?;
-        current.service.mode.job()?;
+        let known = match current.service.mode.job() {
+            Some(_) => self.view.finish(&record.replica),
+            None if self.view.has_volume_users(&record.replica.service) => return None,
+            None => self.view.find_end(&record.replica, current.revision),
+        };
         let succeeded = record.phase == Phase::Exited;
-        let is_known = self.view.finish(&record.replica).is_some_and(|known| known.succeeded || !succeeded);
+        let is_known = known.is_some_and(|known| known.succeeded || !succeeded);
         let is_other = record.revision != current.revision || !self.view.is_current_run(record);
         if is_known || (is_other && !matches!(record.replica.slot, Slot::Run(..))) {
             return None;

@@ -30,6 +30,9 @@ impl Node {
         let is_held = |spec| self.protector.holds(&self.view, &own.record.replica.service, spec, now);
         let may_start = self.leases.allows_start(self.snapshot(), id, own, now)
             && !awaits_turn
+            // Another node may have run the task to its end while this one was down.
+            && (self.startup.may_claim(now) || !own.is_waiting_task(&self.view))
+            && !own.has_ended_elsewhere(&self.view)
             && (own.job().is_none() || self.view.find_running_dependent(&own.record.replica.service).is_none())
             && self.owned.has_room_for(id, own, &self.config.header)
             && !implicit::has_other_writer(self.snapshot(), id)

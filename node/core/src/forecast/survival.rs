@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataGroup, GroupId, Mode, Phase, Prefer, ServiceKey, StackName, VolumeName};
+use dunlin_gossip::model::{DataGroup, GroupId, Mode, Prefer, ServiceKey, StackName, VolumeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -96,9 +96,8 @@ fn explain_unarmed(view: &View, voters: &[NodeId], volume: &str) -> (String, Str
 /// True if a service should have a ready replica and has none.
 fn is_down(view: &View, key: &ServiceKey, mode: Mode) -> bool {
     matches!(mode, Mode::Replicated(1..))
-        && !view
-            .of_service(key)
-            .any(|(node, _, alloc)| view.is_up(node) && (alloc.ready || alloc.phase == Phase::Exited))
+        && !view.of_service(key).any(|(node, _, alloc)| view.is_up(node) && alloc.ready)
+        && !view.list_ended_slots(key).into_values().any(|has_succeeded| has_succeeded)
 }
 
 /// The risk for data that a partition would stop, keep from its takeover, or hide from visitors.

@@ -40,6 +40,7 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
     }
     spec.labels.insert(RUN_OF_LABEL.to_string(), key.service.to_string());
     spec.restart.condition = RestartCondition::None;
+    spec.restarts_only_server = false;
     spec.health = None;
     spec.prefer = Prefer::Ready;
     // The service's names and addresses lead to its replicas only.

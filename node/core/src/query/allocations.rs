@@ -60,11 +60,14 @@ fn sort_rows(mut rows: Vec<(ReplicaKey, AllocationRow)>) -> Vec<AllocationRow> {
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// The rows of a job's finished slots whose allocations are gone.
+/// The rows of a job's finished slots, or of a service's ended replicas, whose allocations are gone.
 pub(super) fn finished_rows(node: &Node, key: &ServiceKey) -> impl Iterator<Item = (ReplicaKey, AllocationRow)> {
     let view = node.view();
-    let ends = view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
-    ends.map(|end| (end.replica.clone(), finished_row(node, end)))
+    let is_gone = |end: &&SlotResult| !view.of_replica(&end.replica).any(|(at, _, alloc)| is_end_of(end, at, alloc));
+    let of_job = view.finished(key).filter(is_gone).map(|end| (end.replica.clone(), finished_row(node, end)));
+    // Clients know the slot of a job by its `ended_ms`.
+    let ended_row = |end| AllocationRow { ended_ms: None, ..finished_row(node, end) };
+    of_job.chain(view.list_ends(key).filter(is_gone).map(move |end| (end.replica.clone(), ended_row(end))))
 }
 
 /// A replica that has no node.

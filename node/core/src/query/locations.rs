@@ -121,7 +121,8 @@ fn location_row(node: &Node, open: &OpenPorts<'_>, key: &ServiceKey, current: &I
     let ended_on = |phase: Phase| {
         let all = view.of_service(key).filter(|(at, ..)| view.is_up(*at) && current.service.mode.cron().is_none());
         let ended = all.filter(|(.., alloc)| alloc.phase == phase && alloc.revision == current.revision);
-        let names: BTreeSet<String> = ended.map(|(at, ..)| node_name(view, at)).collect();
+        let recorded = view.list_ends(key).filter(|end| end.succeeded == (phase == Phase::Exited)).map(|end| end.node);
+        let names: BTreeSet<String> = ended.map(|(at, ..)| at).chain(recorded).map(|at| node_name(view, at)).collect();
         names.into_iter().collect()
     };
     let data = view.ties(key, spec).into_iter().filter_map(|volume| {

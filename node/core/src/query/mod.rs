@@ -157,19 +157,23 @@ pub fn replicas(node: &Node) -> (usize, usize) {
 fn count_replicas<'a>(node: &Node, services: impl Iterator<Item = (&'a ServiceKey, &'a InForce)>) -> (usize, usize) {
     services.fold((0, 0), |(wanted, ready), (key, current)| {
         let live = live(node.view(), key);
-        // Succeeded slots of a job are not ready, and are not wanted either.
+        // Succeeded slots are not ready, and are not wanted either.
         let open =
             rollouts::count_wanted(node, key, current, &live).saturating_sub(count_done(node.view(), key, current));
         (wanted + open, ready + ready_replicas(&live))
     })
 }
 
-/// The number of succeeded slots of a job.
+/// The number of slots that have succeeded and do not run again.
 fn count_done(view: &View, key: &ServiceKey, current: &InForce) -> usize {
     let mode = current.service.mode;
     match mode.count() {
         // The wanted count of a cron service already excludes ended runs.
         _ if mode.cron().is_some() => 0,
+        _ if mode.job().is_none() => {
+            let is_wanted = |slot: Slot| !matches!(slot, Slot::Node(node) if !view.is_up(node));
+            view.list_ended_slots(key).into_iter().filter(|(slot, succeeded)| *succeeded && is_wanted(*slot)).count()
+        }
         Some(_) => view.tally(key).succeeded,
         None => view.finished(key).filter(|end| end.succeeded && view.is_up(end.node)).count(),
     }
@@ -248,9 +252,14 @@ fn service_row(node: &Node, key: &ServiceKey, current: &InForce, wait: Wait) -> 
     }
 }
 
-/// `complete` or `failed` for a job that has ended; otherwise none.
+/// `complete` or `failed` for a job that has ended, or a service whose replicas have all ended; otherwise none.
 fn done(node: &Node, key: &ServiceKey, current: &InForce, wanted: usize) -> Option<ServiceState> {
-    current.service.mode.job()?;
+    if current.service.mode.job().is_none() {
+        let ended = node.view().list_ended_slots(key);
+        let is_over = !ended.is_empty() && ended.len() >= wanted && live(node.view(), key).is_empty();
+        let has_succeeded = ended.values().all(|succeeded| *succeeded);
+        return is_over.then_some(if has_succeeded { ServiceState::Complete } else { ServiceState::Failed });
+    }
     let tally = node.view().tally(key);
     if tally.failed > 0 {
         Some(ServiceState::Failed)

@@ -123,7 +123,8 @@ pub(super) fn row(node: &Node, key: &ServiceKey, current: &InForce) -> RolloutRo
         let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == current.revision);
         // An allocation that exited successfully does not restart, and counts as updated.
         let is_well = |at, alloc: &Allocation| (alloc.is_updated() && view.is_up(at)) || alloc.phase == Phase::Exited;
-        new.filter(|(at, _, alloc)| is_well(*at, alloc)).map(|(.., alloc)| alloc.replica.slot).collect()
+        let exited = view.list_ends(key).filter(|end| end.succeeded).map(|end| end.replica.slot);
+        new.filter(|(at, _, alloc)| is_well(*at, alloc)).map(|(.., alloc)| alloc.replica.slot).chain(exited).collect()
     };
     let wanted = wanted(node, key, current);
     let updated = wanted.iter().filter(|replica| new.contains(&replica.slot)).count();

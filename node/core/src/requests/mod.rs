@@ -4,6 +4,7 @@
 pub mod access;
 pub(crate) mod ack;
 pub mod copies;
+mod ends;
 pub(crate) mod merge;
 pub mod move_in;
 pub(crate) mod newer_fields;
@@ -260,6 +261,7 @@ impl Node {
         asked.warnings.extend(rollback::admit_changes(self.snapshot(), &mut batch, wall)?);
         let revisions = self.revisions_of(&batch);
         history::record(self.snapshot(), &revisions, asked.externals.as_deref(), &mut batch);
+        let batch = ends::delete_obsolete(&self.view, batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);
         let (hlc, seq) = written.map_err(AgentRejection::from)?;
         let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings, revisions };

@@ -493,7 +493,8 @@ fn is_ready(view: &View, replica: &ReplicaKey, revision: RevisionId) -> bool {
     let is_at = |alloc: &Allocation| alloc.revision == revision && (alloc.is_updated() || alloc.phase == Phase::Exited);
     let stands = || view.of_replica(replica).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node));
     if stands().next().is_none() {
-        return view.of_replica(replica).any(|(_, _, alloc)| is_at(alloc));
+        return view.of_replica(replica).any(|(_, _, alloc)| is_at(alloc))
+            || view.find_end(replica, revision).is_some_and(|end| end.succeeded);
     }
     stands().any(|(_, _, alloc)| is_at(alloc))
 }

@@ -164,7 +164,10 @@ impl View {
         }
         let tally = self.tally(&first);
         let has_ended = tally.succeeded > 0 || (tally.failed > 0 && dependency.until == StartCondition::Started);
-        has_ended || self.of_service(&first).any(is_there)
+        let mut ends = self.list_ends(&first);
+        has_ended
+            || self.of_service(&first).any(is_there)
+            || ends.any(|end| end.succeeded || dependency.until == StartCondition::Started)
     }
 
     /// True if all slots of a job have succeeded. A global job has one slot on each node that suits it.

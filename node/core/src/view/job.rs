@@ -214,6 +214,24 @@ impl View {
             .flat_map(|ledger| ledger.ends.values().map(|(_, finish)| finish).filter(|f| ledger.is_valid(f)))
     }
 
+    /// All finish records of a replica, valid or not.
+    pub(crate) fn list_results<'a>(&'a self, replica: &ReplicaKey) -> impl Iterator<Item = &'a SlotResult> + use<'a> {
+        let all = self.ledgers.0.get(&replica.service).and_then(|ledger| match ledger.concurrent.get(&replica.slot) {
+            Some(concurrent) => Some(concurrent.as_slice()),
+            None => ledger.ends.get(&replica.slot).map(core::slice::from_ref),
+        });
+        all.into_iter().flatten().map(|(_, finish)| finish)
+    }
+
+    /// The replicas of a service that have a finish record, valid or not.
+    pub(crate) fn list_finished_replicas<'a>(
+        &'a self,
+        service: &ServiceKey,
+    ) -> impl Iterator<Item = &'a ReplicaKey> + use<'a> {
+        let ends = self.ledgers.0.get(service).into_iter().flat_map(|ledger| ledger.ends.values());
+        ends.map(|(_, finish)| &finish.replica)
+    }
+
     /// The highest epoch of a claim on a service, ended ones included.
     pub(crate) fn last_claim(&self, service: &ServiceKey) -> Epoch {
         let ended = self.ledgers.0.get(service).into_iter().flat_map(|ledger| ledger.ends.values());
@@ -258,7 +276,7 @@ impl View {
         job.is_none_or(|job| job.counts(alloc.epoch, alloc.phase != Phase::Failed))
     }
 
-    /// True if a replica may run now. For a job, its slot must be unfinished and within `parallelism`.
+    /// True if a replica may run now. Its slot must be unfinished, and for a job within `parallelism`.
     #[must_use]
     pub fn is_open_slot(&self, replica: &ReplicaKey, current: &InForce) -> bool {
         match (current.service.mode, replica.slot) {
@@ -273,7 +291,7 @@ impl View {
                     && self.finish(replica).is_none()
                     && ledger.is_some_and(|ledger| (1..=ledger.last_open(Some(due), &cron.job)).contains(&n))
             }
-            _ => current.service.mode.job().is_none(),
+            _ => current.service.mode.job().is_none() && self.find_end(replica, current.revision).is_none(),
         }
     }
 
@@ -286,9 +304,9 @@ impl View {
         }
     }
 
-    /// The finish registers that can be garbage collected, with their stamps: invalid ones, and those of services that
-    /// are not jobs any more. A cron run's records expire only once all nodes know enough later runs. Otherwise a node
-    /// that received the deletion before those runs would repeat the run.
+    /// The finish registers that can be garbage collected, with their stamps: invalid ones, and the ends of replicas
+    /// that are updated or gone. A cron run's records expire only once all nodes know enough later runs. Otherwise a
+    /// node that received the deletion before those runs would repeat the run.
     pub(crate) fn stale_finishes(
         &self,
         is_gone: impl Fn(Slot) -> bool,
@@ -306,7 +324,8 @@ impl View {
             ledger.ends.iter().map(move |(slot, (hlc, finish))| {
                 // Keep all records of a cron run, even if the service has fewer slots now.
                 let is_one = mode.is_some_and(|mode| mode.has(*slot) || (mode.cron().is_some() && !is_past(*slot)));
-                let is_void = !ledger.is_valid(finish) || !is_one || is_past(*slot);
+                let is_valid = ledger.is_valid(finish) || self.is_end_needed(&finish.replica);
+                let is_void = !is_valid || !is_one || is_past(*slot);
                 (is_void, *slot, *hlc, finish)
             })
         });

@@ -9,6 +9,7 @@ pub(crate) mod copies;
 mod cron;
 mod damage;
 mod dependency;
+pub(crate) mod ends;
 mod epochs;
 mod faults;
 pub(crate) mod groups;
@@ -327,17 +328,19 @@ impl View {
         claims.iter().max_by_key(|(_, _, alloc)| alloc.epoch).is_some_and(takes_care)
             || (claims.len() > 1 && claims.iter().any(takes_care))
             || self.is_finished(replica, revision)
+            || self.find_end(replica, revision).is_some()
     }
 
     fn covers(&self, node: NodeId, alloc: &Allocation, revision: RevisionId) -> bool {
         let has_ended = || !alloc.holds_resources() && alloc.revision == revision && self.is_current_run(alloc);
-        (alloc.phase.is_live() && self.is_owner_up(node)) || (has_ended() && !self.is_result_lost(node, alloc))
+        let is_lost = || self.is_result_lost(node, alloc) || (self.is_lending(alloc) && !self.is_owner_up(node));
+        (alloc.phase.is_live() && self.is_owner_up(node)) || (has_ended() && !is_lost())
     }
 
-    /// True if no allocation at this revision covers the replica.
+    /// True if no allocation at this revision covers the replica, and it has not ended at this revision.
     pub(crate) fn is_superseded(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
         let mut new = self.of_replica(replica).filter(|(_, _, alloc)| alloc.revision == revision);
-        !new.any(|(node, _, alloc)| self.covers(node, alloc, revision))
+        !new.any(|(node, _, alloc)| self.covers(node, alloc, revision)) && self.find_end(replica, revision).is_none()
     }
 
     /// The wanted replicas that have no owner or only a drained one. Of a global service, only this node's slot counts.
@@ -363,23 +366,17 @@ impl View {
             while taken.next_if(|other| other < slot).is_some() {}
             taken.peek() != Some(slot)
         };
+        let is_open = |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, current);
         match current.service.mode {
-            Mode::Replicated(n) => (1..=n).map(Slot::Number).filter(|slot| is_untaken(slot)).collect(),
+            Mode::Replicated(n) => (1..=n).map(Slot::Number).filter(|slot| is_untaken(slot) && is_open(slot)).collect(),
             Mode::Job(_) => {
-                let is_open =
-                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, current);
                 let slots = (1..=self.last_open(service, current)).map(Slot::Number);
                 slots.filter(|slot| is_untaken(slot) && is_open(slot)).collect()
             }
-            Mode::Cron(_) => {
-                let is_open =
-                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, current);
-                self.open_runs(service).filter(|slot| is_untaken(slot) && is_open(slot)).collect()
-            }
+            Mode::Cron(_) => self.open_runs(service).filter(|slot| is_untaken(slot) && is_open(slot)).collect(),
             Mode::Global | Mode::GlobalJob(_) => {
-                let own = ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) };
-                let is_open = is_untaken(&own.slot) && self.is_open_slot(&own, current);
-                is_open.then_some(own.slot).into_iter().collect()
+                let own = Slot::Node(self.me);
+                (is_untaken(&own) && is_open(&own)).then_some(own).into_iter().collect()
             }
         }
     }

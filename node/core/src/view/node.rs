@@ -85,7 +85,7 @@ pub(super) struct Totals {
     /// The free capacity of each device once the stopping allocations have exited.
     pub(super) units_soon: Vec<u32>,
     pub(super) taken: HeldPorts,
-    /// The number of live allocations of each service, ordered by service.
+    /// The number of allocations of each service that are live or lend their volumes, ordered by service.
     pub(super) services: Vec<(ServiceKey, u32)>,
 }
 
@@ -100,6 +100,11 @@ impl Totals {
         for alloc in node.allocations.values().filter(|alloc| alloc.holds_resources()).skip(skipped) {
             totals.add(alloc);
             learnt = learnt.plus(&alloc.learnt);
+        }
+
+        // The users of its volumes have an affinity to it.
+        for alloc in node.allocations.values().filter(|alloc| alloc.lends_volumes) {
+            totals.count(&alloc.replica.service);
         }
 
         totals.room = offers.minus(&totals.reserved);
@@ -121,9 +126,12 @@ impl Totals {
         self.room_soon = self.room_soon.minus(&room);
         device::take(&mut self.units_soon, devices);
         // A claim that must move does not keep its successor away.
-        if alloc.must_move {
-            return;
+        if !alloc.must_move {
+            self.count(service);
         }
+    }
+
+    fn count(&mut self, service: &ServiceKey) {
         match self.services.binary_search_by(|(known, _)| known.cmp(service)) {
             Ok(at) => self.services[at].1 += 1,
             Err(at) => {

@@ -171,7 +171,7 @@ impl View {
         if !self.is_taken(replica, revision) {
             return Ownership::Unowned;
         }
-        if self.vacating().next().is_none() {
+        if self.vacating().next().is_none() || self.find_end(replica, revision).is_some() {
             return Ownership::Owned;
         }
         let mut all = self.of_replica(replica);

@@ -3,9 +3,12 @@
 //! Containers outlive a dead or hung engine, which then neither reports their exits nor stops them. This works only if
 //! the agent sees the containers' processes. Otherwise they count as running until the engine is back.
 
+mod listening;
+
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dunlin_gossip::model::AllocId;
@@ -66,23 +69,38 @@ pub(crate) struct WatchedContainer {
 #[derive(Debug, Default)]
 pub(crate) struct Watches(Mutex<WatchTable>);
 
-type WatchTable = BTreeMap<AllocId, (String, watch::Receiver<Option<MainProcess>>)>;
+type WatchTable = BTreeMap<AllocId, WatchEntry>;
+
+#[derive(Clone, Debug)]
+struct WatchEntry {
+    container: String,
+    process: watch::Receiver<Option<MainProcess>>,
+    /// True if an engine that is down gets some time to come back after the exit.
+    needs_exit_code: Arc<AtomicBool>,
+}
 
 impl Watches {
     /// The watches that have not ended.
     fn lock(&self) -> MutexGuard<'_, WatchTable> {
         let mut table = self.0.lock();
-        table.retain(|_, (_, process)| process.has_changed().is_ok());
+        table.retain(|_, entry| entry.process.has_changed().is_ok());
         table
     }
 
     pub(crate) fn list(&self) -> Vec<WatchedContainer> {
         let mut containers = Vec::new();
-        for (alloc, (id, process)) in &*self.lock() {
+        for (alloc, WatchEntry { container, process, .. }) in &*self.lock() {
             let pid = process.borrow().as_ref().map(|process| process.identity.pid);
-            containers.push(WatchedContainer { alloc: *alloc, id: id.clone(), pid });
+            containers.push(WatchedContainer { alloc: *alloc, id: container.clone(), pid });
         }
         containers
+    }
+
+    /// Lets the exit of an allocation's container be reported at once while the engine is down.
+    pub(crate) fn waive_exit_code(&self, alloc: AllocId) {
+        if let Some(entry) = self.lock().get(&alloc) {
+            entry.needs_exit_code.store(false, Ordering::Relaxed);
+        }
     }
 }
 
@@ -90,6 +108,7 @@ impl Watches {
 #[derive(Debug)]
 pub(super) struct ProcessWatch {
     process: watch::Receiver<Option<MainProcess>>,
+    needs_exit_code: Arc<AtomicBool>,
     /// Ends when the container has exited and the engine cannot say how.
     task: JoinSet<()>,
 }
@@ -98,11 +117,21 @@ impl ProcessWatch {
     /// Starts to watch. If `needs_exit_code`, the engine gets some time to come back after the exit.
     pub(super) fn start(engine: &Arc<Engine>, alloc: AllocId, container: &str, needs_exit_code: bool) -> Self {
         let (found, process) = watch::channel(None);
-        engine.watches.lock().insert(alloc, (container.to_owned(), process.clone()));
-        let patience = if needs_exit_code { CALL_TIMEOUT } else { Duration::ZERO };
+        let needs_exit_code = Arc::new(AtomicBool::new(needs_exit_code));
+        let entry = WatchEntry {
+            container: container.to_owned(),
+            process: process.clone(),
+            needs_exit_code: Arc::clone(&needs_exit_code),
+        };
+        engine.watches.lock().insert(alloc, entry);
         let mut task = JoinSet::new();
-        task.spawn(follow(Arc::clone(engine), alloc, container.to_owned(), patience, found));
-        Self { process, task }
+        task.spawn(follow(Arc::clone(engine), alloc, container.to_owned(), Arc::clone(&needs_exit_code), found));
+        Self { process, needs_exit_code, task }
+    }
+
+    /// True if the report of the exit waits for an engine that is down.
+    pub(super) fn needs_exit_code(&self) -> bool {
+        self.needs_exit_code.load(Ordering::Relaxed)
     }
 
     /// Waits until the container has exited while the engine is down. May be cancelled.
@@ -123,7 +152,7 @@ async fn follow(
     engine: Arc<Engine>,
     alloc: AllocId,
     container: String,
-    patience: Duration,
+    needs_exit_code: Arc<AtomicBool>,
     found: watch::Sender<Option<MainProcess>>,
 ) {
     found.send_replace(engine.load_main_process(alloc).await.filter(|process| process.container == container));
@@ -138,6 +167,7 @@ async fn follow(
             seen_at = Instant::now();
             continue;
         }
+        let patience = if needs_exit_code.load(Ordering::Relaxed) { CALL_TIMEOUT } else { Duration::ZERO };
         if let Some(answer) = engine.find_main_process(&container).await {
             // A container that a user has restarted has a new process.
             match answer {
@@ -219,7 +249,8 @@ mod tests {
     fn container_is_listed_until_its_watch_ends() {
         let watches = Watches::default();
         let (found, process) = watch::channel(None);
-        watches.lock().insert(AllocId(7), ("0f".to_owned(), process));
+        let entry = WatchEntry { container: "0f".to_owned(), process, needs_exit_code: Arc::default() };
+        watches.lock().insert(AllocId(7), entry);
         assert_eq!(watches.list().len(), 1);
         drop(found);
         assert!(watches.list().is_empty());

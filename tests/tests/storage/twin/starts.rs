@@ -84,7 +84,7 @@ fn deploy_shows_a_failed_first_start_although_the_next_is_healthy() {
         "VOLUME /data\nEXPOSE 80\nCMD [ -e /data/version ] || { touch /data/version; sleep 2; echo syntax error; exit 3; }; \
          seq 30; exec httpd -f",
     );
-    let printed = host.deploy("shop", "services: {db: {image: database, pull_policy: never}}");
+    let printed = host.deploy("shop", "services: {db: {image: database, pull_policy: never, restart: always}}");
     assert!(printed.contains("output of the first start of shop/db.1:\n  syntax error\n"), "{printed}");
     assert!(printed.contains("its data may be half made"), "{printed}");
     let problems = host.json(&["problems"]).unwrap();

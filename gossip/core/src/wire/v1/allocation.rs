@@ -35,6 +35,8 @@ record!(Allocation {
         8 => image_health,
         9 => awaits_image_check,
         10 => first_start,
+        11 => has_listened,
+        12 => lends_volumes,
     }
 });
 

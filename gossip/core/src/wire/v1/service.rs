@@ -62,6 +62,7 @@ record!(ServiceSpec {
         12 => shared_names,
         13 => spares_only_replica,
         14 => stops_for_jobs,
+        15 => restarts_only_server,
         18 => mount_findings,
     }
 });

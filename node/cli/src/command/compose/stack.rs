@@ -235,7 +235,7 @@ pub(super) fn list_owners(name: &str) -> impl Iterator<Item = &str> {
 
 /// True for a job that has finished.
 pub(super) fn is_over(row: &ServiceRow) -> bool {
-    matches!(row.state(), Some(ServiceState::Complete | ServiceState::Failed))
+    row.is_job() && matches!(row.state(), Some(ServiceState::Complete | ServiceState::Failed))
 }
 
 /// Prints the remarks of a write, and fails if it is on too few nodes.

@@ -116,10 +116,11 @@ fn apply_options(selection: &mut Selection, outline: &Outline, args: &Up) -> Res
         service.mode = scaled.ok_or_else(|| Failure::failed(format!("{name} is global, and cannot be scaled")))?;
     }
     for (name, service) in &mut project.services {
-        // By default dunlin restarts a service that exits, which would run a test or a migration a second time.
+        // By default dunlin restarts a process, or a server that crashes, which would run a test a second time.
         let stated = &outline.document["services"][name.as_str()];
         if foreground::aborts(attached) && stated["restart"].is_null() && stated["deploy"]["restart_policy"].is_null() {
             service.spec.restart.condition = RestartCondition::None;
+            service.spec.restarts_only_server = false;
         }
     }
     pulls::apply_flag(project, args.pull);

@@ -176,8 +176,12 @@ fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
     let waiting = WaitingReplica { replica: &replica, spec: &current.service.spec, refused_by: &[] };
     let home = view.volumes().get(volume).and_then(|home| view.find_candidate(home.node));
     let is_excluded = matches!(home.and_then(|home| misfit(&waiting, &home)), Some(Misfit::Constraint(_)));
-    let may_finish =
-        current.service.spec.restart.condition != RestartCondition::Any && !planted(Bug::OldHomeAwaitsOneShot);
+    let spec = &current.service.spec;
+    let may_finish = if spec.restarts_only_server {
+        !view.list_ended_slots(key).is_empty()
+    } else {
+        spec.restart.condition != RestartCondition::Any && !planted(Bug::OldHomeAwaitsOneShot)
+    };
     matches!(current.service.mode, Mode::Replicated(1..)) && !may_finish && !is_excluded
 }
 

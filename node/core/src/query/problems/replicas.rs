@@ -71,11 +71,19 @@ pub(super) fn problems(
         caused_by: None,
         source: Source::End(end),
     });
+    let is_unlisted = |end: &&SlotResult| !view.of_replica(&end.replica).any(|(at, ..)| view.is_up(at));
+    let failed = view.list_ends(key).filter(|end| !end.succeeded).filter(is_unlisted).map(|end| Case {
+        reason: ProblemReason::ReplicaFailed,
+        replica: &end.replica,
+        since: Some(end.at),
+        caused_by: None,
+        source: Source::End(end),
+    });
     let has_failed = waiting.first().is_some_and(|first| has_start_failures(node, key, first.current.revision));
     let unplaced = waiting.iter().filter_map(|waiting| of_waiting(node, waiting, has_failed));
     // The first replica stays the example, so that the row changes rarely.
     let mut groups: BTreeMap<usize, (Case<'_>, usize)> = BTreeMap::new();
-    for case in placed.chain(half_made).chain(ended).chain(unplaced) {
+    for case in placed.chain(half_made).chain(ended).chain(failed).chain(unplaced) {
         let since = case.since;
         let has_own_cause = case.caused_by.is_none();
         let (example, count) = groups.entry(case.reason.rank()).or_insert((case, 0));

@@ -32,6 +32,7 @@ mod move_in;
 mod moves;
 mod network;
 mod notify;
+mod one_offs;
 mod orders;
 mod peers;
 mod placement;

@@ -48,6 +48,18 @@ impl Engine {
         Ok(ContainerFacts { image_check: read_check(config), empty_mounts, filled_mounts, server_ports })
     }
 
+    /// True if a container still runs, and its program is the server for which its image exposes a port.
+    pub(crate) async fn runs_server_of_image(&self, id: &str, written: &Image) -> bool {
+        let Ok(docker) = self.client() else { return false };
+        let Ok(container) = call(self.inspect(&docker, id)).await else { return false };
+        if container.state.is_none_or(|state| state.running != Some(true)) {
+            return false;
+        }
+        let Some(image) = container.image else { return false };
+        let config = inspect_image(&docker, &image).await.ok().and_then(|image| image.config);
+        config.is_some_and(|config| runs_server(Some(&config), written))
+    }
+
     /// The facts about a container that runs already. Waits for as long as the engine does not answer.
     pub(crate) async fn inspect_running(&self, id: &str) -> ContainerFacts {
         loop {

@@ -661,6 +661,12 @@ impl Cluster {
                 DriverEvent::Attached { alloc, attempt, address, outcome }
             }
             DriverCommand::Extend { .. } | DriverCommand::Guard { .. } | DriverCommand::Resume { .. } => return,
+            DriverCommand::WatchPorts { alloc, .. }
+                if host.facts.as_ref().is_some_and(|it| !it.server_ports.is_empty()) =>
+            {
+                DriverEvent::Listening { alloc }
+            }
+            DriverCommand::WatchPorts { .. } | DriverCommand::MarkServer { .. } => return,
             DriverCommand::Recorded(volume) => return host.recorded.push(volume),
             DriverCommand::Protect(volumes) => {
                 host.protected = volumes;
