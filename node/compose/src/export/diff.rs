@@ -6,8 +6,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::images::Reference;
+use dunlin_core::port_variable;
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::StackName;
+use dunlin_gossip::model::{ServiceSpec, StackName};
 use dunlin_gossip::wire::codec;
 use serde_json::{Value, json};
 
@@ -17,15 +18,56 @@ use super::{Definition, Export, export};
 /// The name of a difference in the time of the last restart.
 pub const RESTARTED: &str = "restarted";
 
+/// A behaviour that can change without an edit to the file, because a stack keeps its defaults until its next deploy.
+struct Behaviour {
+    is_on: fn(&ServiceSpec) -> bool,
+    /// The name of the difference if the new definition has the behaviour.
+    on: &'static str,
+    /// The name of the difference if only the old definition has it.
+    off: &'static str,
+}
+
+const BEHAVIOURS: &[Behaviour] = &[
+    Behaviour {
+        is_on: |spec| spec.routes_to_lowest_port,
+        on: "routes now default to the lowest port",
+        off: "routes no longer default to the lowest port",
+    },
+    Behaviour {
+        is_on: |spec| spec.spares_only_replica,
+        on: "an unhealthy only replica now keeps running",
+        off: "an unhealthy only replica no longer keeps running",
+    },
+    Behaviour {
+        is_on: |spec| spec.stops_for_jobs,
+        on: "now stops before its migration",
+        off: "no longer stops before its migration",
+    },
+    Behaviour { is_on: gets_port_variable, on: "now gets PORT", off: "no longer gets PORT" },
+];
+
+fn gets_port_variable(spec: &ServiceSpec) -> bool {
+    spec.workload.image().is_some() && !spec.ports.is_empty() && !port_variable::is_off(spec)
+}
+
 /// Returns all differences, such as `environment.GREETING`, `nginx.conf` and `image digest`. A list counts as one key.
 #[must_use]
 pub fn changed_fields(stack: &StackName, old: Definition<'_>, new: Definition<'_>) -> Vec<String> {
-    let old = list_fields(stack, old);
-    let new = list_fields(stack, new);
-    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let mut changed: Vec<String> = names.into_iter().filter(|name| old.get(*name) != new.get(*name)).cloned().collect();
+    let before = list_fields(stack, old);
+    let after = list_fields(stack, new);
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let mut changed: Vec<String> =
+        names.into_iter().filter(|name| before.get(*name) != after.get(*name)).cloned().collect();
     if changed.iter().any(|name| name == "image") {
         changed.retain(|name| name != "image digest");
+    }
+
+    for Behaviour { is_on, on, off } in BEHAVIOURS {
+        match (is_on(&old.service.spec), is_on(&new.service.spec)) {
+            (false, true) => changed.push(on.to_string()),
+            (true, false) => changed.push(off.to_string()),
+            (false, false) | (true, true) => {}
+        }
     }
     changed
 }
@@ -50,9 +92,14 @@ fn list_fields(stack: &StackName, definition: Definition<'_>) -> BTreeMap<String
         fields.extend(dependency.revision.map(|id| (format!("revision of {}", dependency.service), id.0.into())));
     }
     fields.insert(RESTARTED.to_string(), spec.restarted_ms.into());
-    fields.insert("default port of routes".to_string(), spec.routes_to_lowest_port.into());
-    fields.insert("restart when unhealthy".to_string(), (!spec.spares_only_replica).into());
-    fields.insert("stop before its jobs".to_string(), spec.stops_for_jobs.into());
+    if gets_port_variable(spec) {
+        fields.remove("x-dunlin.port_variable");
+    }
+    // The label exists only in exports.
+    if let Some(revision) = spec.pre_start_for {
+        fields.remove(&format!("labels.{}", ServiceSpec::STEP_LABEL));
+        fields.insert("the service of this step".to_string(), revision.0.into());
+    }
     fields.extend(spec.host_tie().map(|(tie, path)| (format!("host of {path}"), tie.value.clone().into())));
     for name in spec.mount_findings.memory.keys() {
         fields.insert(format!("{} in memory", name.trim_prefix('_')), true.into());

@@ -102,3 +102,28 @@ fn changed_fields_are_all_named_as_in_the_file() {
         "deploy.resources.limits.memory, environment.A, environment.B, environment.D, image digest, ports, user"
     );
 }
+
+fn name_changes(old: &Service, new: &Service) -> Vec<String> {
+    let name = dunlin_gossip::model::ServiceName::new("s").expect("a name");
+    let old = Definition { name: &name, service: old, policy: RolloutPolicy::default(), externals: &BTreeMap::new() };
+    changed_fields(&stack(), old, Definition { service: new, ..old })
+}
+
+#[test]
+fn changed_default_is_named_with_its_direction() {
+    let new = image("ports: ['80:80']\nhealthcheck: {test: 'true'}");
+    let mut old = new.clone();
+    old.spec.port_variable = None;
+    old.spec.spares_only_replica = false;
+    assert_eq!(name_changes(&old, &new), ["an unhealthy only replica now keeps running", "no longer gets PORT"]);
+    assert_eq!(name_changes(&new, &old), ["an unhealthy only replica no longer keeps running", "now gets PORT"]);
+}
+
+#[test]
+fn step_that_runs_again_for_its_service_names_no_label() {
+    let [old, new] = ["a", "b"].map(|command| {
+        let project = parse_ok(&wrap(&format!("image: i\ncommand: {command}\npre_start: [{{command: c}}]")));
+        project.services.into_values().find(|service| service.spec.pre_start_for.is_some()).expect("a step")
+    });
+    assert_eq!(name_changes(&old, &new), ["the service of this step"]);
+}
