@@ -21,6 +21,7 @@ use dunlin_gossip::model::{
 use crate::build::Build;
 use crate::diagnostic::{Diagnostic, Log, Mark};
 use crate::external;
+use crate::fields::templates::{self, DataSettings};
 use crate::fields::{self, Dependencies, FileContext, ParsedService, Port, RulePlaces, UnquotedVariable};
 use crate::files::{self, InactiveServices, MergedProject, Proxies};
 use crate::interpolate::Variables;
@@ -117,13 +118,10 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let project = found.and_then(|mut merged| {
         pre_start::add_jobs(&mut merged, &mut log);
         let builds = fields::builds(&merged, &mut log);
-        let MergedProject { root, stack, inactive, paths, .. } = merged;
-        Some((
-            read_document(&root, &files::with_stack_name(stack, variables), &inactive, &mut log)?,
-            paths,
-            builds,
-            root,
-        ))
+        let MergedProject { root, stack, inactive, mut paths, .. } = merged;
+        let variables = files::with_stack_name(stack, variables);
+        let document = read_document(&root, &variables, &inactive, &mut paths.uses, &mut log)?;
+        Some((document, paths, builds, root))
     });
     if project.is_none() && log.is_clean() {
         let remedy = "add 'services:' with at least one service";
@@ -175,6 +173,7 @@ fn read_document(
     root: &Node,
     variables: Variables<'_>,
     inactive: &InactiveServices,
+    paths: &mut BTreeMap<String, PathUse>,
     log: &mut Log<'_>,
 ) -> Option<ParsedDocument> {
     let root = Value::new(String::new(), root);
@@ -201,9 +200,10 @@ fn read_document(
     let networks = fields::Networks::read(fields.get("networks"), log);
     let order = Dependencies::read(services, inactive, log);
     let pulls = fields::pull_policies(services, log);
-    let protect = fields::protection_levels(services, &volumes, log);
-    let services =
-        read_services(services, name.as_ref(), (variables, &volumes, &order, &networks), has_port_variable, log);
+    let mut protect = fields::protection_levels(services, &volumes, log);
+    let given = (variables, &volumes, &order, &networks);
+    let mut data = DataSettings { paths, levels: &mut protect };
+    let services = read_services(services, name.as_ref(), given, has_port_variable, &mut data, log);
     Some((name, services, waves, pulls, protect))
 }
 
@@ -240,6 +240,7 @@ fn read_services(
     stack: Option<&StackName>,
     given: FileContext<'_>,
     has_port_variable: Option<bool>,
+    data: &mut DataSettings<'_>,
     log: &mut Log<'_>,
 ) -> ParsedServices {
     let members = services.map(log, files::SERVICES);
@@ -282,13 +283,15 @@ fn read_services(
             found.insert(name, (service, rollout));
         }
     }
+    let (variables, _, order, _) = given;
+    templates::fill_in(services, variables(files::STACK).as_deref(), &mut found, data, log);
     fields::set_docker_views(services, &mut found, log);
     fields::link_peers(services, &mut found, log);
+    templates::mark(&mut found);
     fields::mark_together(&mut found);
     let port_requests = fields::take_port_requests(&mut found);
     pre_start::mark_jobs(services, &mut found);
     fields::apply_compose_defaults(&mut found, &port_requests, &without_restart);
-    let (_, _, order, _) = given;
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.
     if !broken {

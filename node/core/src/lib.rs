@@ -71,6 +71,7 @@ mod revisions;
 mod rollout;
 pub mod secrets;
 mod snapshot;
+pub mod template;
 #[cfg(test)]
 mod test_node;
 #[cfg(test)]

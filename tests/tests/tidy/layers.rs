@@ -46,6 +46,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "rollout",
             "secrets",
             "snapshot",
+            "template",
             "validate",
         ],
     ),

@@ -141,6 +141,9 @@ pub enum ContainerOption {
     NeverPull,
     /// Environment variables to unset, even if the image sets them.
     UnsetVariables(Vec<String>),
+    /// The node expands Swarm's templates in the host name, the environment and the mounts. Without this option they
+    /// are plain text.
+    Templates,
 }
 
 impl Image {

@@ -316,6 +316,11 @@ fn shipments_and_subpaths_keep_their_bytes() {
 }
 
 #[test]
+fn option_for_templates_keeps_its_bytes() {
+    golden(&ContainerOption::Templates, "3d");
+}
+
+#[test]
 fn unset_variables_keep_their_bytes() {
     golden(&ContainerOption::UnsetVariables(vec!["A".to_owned()]), "3c010141");
 }

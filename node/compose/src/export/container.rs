@@ -93,8 +93,8 @@ pub(super) fn write_option(
         }
         NeverPull => out.set("pull_policy", "never"),
         UnsetVariables(names) => names.iter().for_each(|name| out.entry("environment")[name] = Value::Null),
-        // The parser derives the first, and the mounts include the others.
-        SharesVolumes | Shipments(_) | Subpaths(_) => {}
+        // The parser derives the first two, and the mounts include the others.
+        SharesVolumes | Templates | Shipments(_) | Subpaths(_) => {}
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::images::Reference;
-use dunlin_core::port_variable;
+use dunlin_core::{port_variable, template};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{ServiceSpec, StackName};
 use dunlin_gossip::wire::codec;
@@ -44,6 +44,7 @@ const BEHAVIOURS: &[Behaviour] = &[
         off: "no longer stops before its migration",
     },
     Behaviour { is_on: gets_port_variable, on: "now gets PORT", off: "no longer gets PORT" },
+    Behaviour { is_on: template::is_on, on: "templates are now expanded", off: "templates are no longer expanded" },
 ];
 
 fn gets_port_variable(spec: &ServiceSpec) -> bool {

@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_core::template::is_template;
 use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::model::{
     ContainerFile, ContainerOption, HostPath, Mount, MountSource, ServiceSpec, Shipment, Volume, VolumeName,
@@ -86,7 +87,8 @@ fn write_volume(volume: &Volume, target: &str, spec: &ServiceSpec, project: &mut
         Some(key) => key.to_string(),
         None => {
             let declaration = describe_volume(volume, name, spec, project).with("name", name);
-            project.declare("volumes", name, declaration.into())
+            let key = if is_template(name) { file_name(name) } else { name.to_string() };
+            project.declare("volumes", &key, declaration.into())
         }
     });
     let subpath = spec.workload.options().iter().find_map(|option| match option {

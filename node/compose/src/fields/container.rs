@@ -8,6 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
+use dunlin_core::template::{MAX_HOSTNAME_TEMPLATE, is_template};
 use dunlin_gossip::model::{ContainerOption, Content, EngineDevices, HostDevice, Logging, Ulimit};
 
 use super::{amounts, dns, engine, files, health, hooks, labels, limits, peers};
@@ -178,8 +179,9 @@ fn container_user(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
 /// Reads `hostname`. Only its length is checked, because engines accept any name that the kernel does.
 fn hostname(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, HOSTNAME)?;
-    if text.len() > MAX_HOSTNAME {
-        value.error(log, format!("a host name has at most {MAX_HOSTNAME} bytes"), HOSTNAME);
+    let limit = if is_template(text) { MAX_HOSTNAME_TEMPLATE } else { MAX_HOSTNAME };
+    if text.len() > limit {
+        value.error(log, format!("a host name has at most {limit} bytes"), HOSTNAME);
         return None;
     }
     Some(text.to_string())

@@ -31,6 +31,7 @@ mod pulls;
 mod rollout;
 mod schedule;
 mod service;
+pub(crate) mod templates;
 mod together;
 pub(crate) mod volumes;
 mod waves;

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use core::net::Ipv4Addr;
 
+use dunlin_core::template::is_template;
 use dunlin_gossip::model::{Attachment, EndpointMode, NetworkName, NetworkRef, ServiceName, ServiceNetworks};
 
 use crate::diagnostic::Log;
@@ -90,20 +91,13 @@ impl<'t> Networks<'t> {
         if attachments.is_empty() {
             attachments.extend(self.by_key.get(NetworkRef::DEFAULT_KEY).cloned());
         }
-        // Docker resolves a container's host name in all of its networks.
-        let text = |key: &str| fields.get(key).map(|value| value.node.text().to_ascii_lowercase());
-        let qualified = text("hostname").zip(text("domainname")).map(|(host, domain)| format!("{host}.{domain}"));
-        for Attachment { aliases, .. } in &mut attachments {
-            aliases.extend(text("hostname").into_iter().chain(qualified.clone()));
-            aliases.retain(is_other);
-            aliases.sort_unstable();
-            aliases.dedup();
-        }
         attachments.sort_by(|one, other| one.network.cmp(&other.network));
-        // Equivalent spellings must give the same specification, and so the same revision.
-        if attachments == [default_attachment()] {
-            attachments.clear();
-        }
+        // Docker resolves a container's host name in all of its networks. A template gets its names later.
+        let text = |key: &str| fields.get(key).map(|value| value.node.text());
+        let host = text("hostname").filter(|host| !is_template(host));
+        let qualified = host.zip(text("domainname")).map(|(host, domain)| format!("{host}.{domain}"));
+        let names: Vec<String> = host.map(String::from).into_iter().chain(qualified).collect();
+        add_aliases(&mut attachments, service, &names);
         let container_name = fields.get("container_name").and_then(|value| value.text(log, NAME));
         let service_of = |(alias, name): (String, String)| Some((alias, ServiceName::new(&name).ok()?));
         let lower = |(alias, name): (String, String)| (alias, name.to_ascii_lowercase());
@@ -151,6 +145,22 @@ impl<'t> Networks<'t> {
             log.error(place.mark, &place.path, format!("the file declares no network {}", quoted(key)), remedy);
         }
         found
+    }
+}
+
+/// Adds aliases to all networks of a service. Equivalent spellings must give the same result, and so the same revision.
+pub(super) fn add_aliases(attachments: &mut Vec<Attachment>, service: &str, names: &[String]) {
+    if attachments.is_empty() {
+        attachments.push(default_attachment());
+    }
+    for Attachment { aliases, .. } in attachments.iter_mut() {
+        aliases.extend(names.iter().map(|name| name.to_ascii_lowercase()));
+        aliases.retain(|name| !name.is_empty() && !name.eq_ignore_ascii_case(service));
+        aliases.sort_unstable();
+        aliases.dedup();
+    }
+    if *attachments == [default_attachment()] {
+        attachments.clear();
     }
 }
 

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_core::template::is_template;
 use dunlin_core::view::mounts::normalize;
 use dunlin_gossip::model::{
     Constraint, ContainerOption, HostPath, Mount, MountSource, ProtectionLevel, Volume, Workload,
@@ -23,7 +24,7 @@ use crate::value::{Member, Place, Value, quoted};
 const MOUNT: &str =
     "write SOURCE:/PATH[:ro], where SOURCE is a volume or a host path, or 'type', 'source' and 'target'";
 const CACHE: &str = "write true, or a list of absolute paths in the container";
-const NAME: &str = "use letters, digits, '_', '.' and '-', starting with a letter or digit";
+pub(super) const NAME: &str = "use letters, digits, '_', '.' and '-', starting with a letter or digit";
 const DECLARE: &str = "declare it under 'volumes' at the top level, or start a host path with ./ or /";
 const PROPAGATION: &str = "write one of rprivate, private, rshared, shared, rslave, slave";
 /// Maximum length of a volume name in bytes. With the stack name as prefix, it is a record key and a folder name.
@@ -128,7 +129,7 @@ fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
     }
     let stated = fields.get("name").or_else(|| older.as_ref()?.get("name")).and_then(|v| {
         let text = v.text(log, NAME).filter(|text| !text.is_empty())?;
-        if !is_name(text) {
+        if !is_name(text) && !is_template(text) {
             v.error(log, format!("{} is not a valid volume name", quoted(text)), NAME);
         }
         Some(text.to_string())
@@ -152,7 +153,7 @@ fn texts(value: Option<&Value<'_>>, log: &mut Log<'_>) -> BTreeMap<String, Strin
 }
 
 /// True for a volume name that engines accept.
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     text.len() <= MAX_NAME
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))

@@ -41,7 +41,7 @@ use crate::value::{ScalarType, Value, quoted, scalar_type};
 pub(crate) type Reader<'r> = &'r dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
 /// The variable that overrides the stack name. During interpolation it holds the final stack name.
-const STACK: &str = "COMPOSE_PROJECT_NAME";
+pub(crate) const STACK: &str = "COMPOSE_PROJECT_NAME";
 
 const PROFILES: &str = "write a list of names, as in [debug]";
 pub(crate) const SERVICES: &str = "write 'NAME:' lines, each with the keys of a service below it";

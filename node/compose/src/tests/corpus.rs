@@ -292,6 +292,7 @@ fn container_facts(image: &Image) -> Vec<String> {
             ContainerOption::Secrets(files) => ("secrets", files.iter().map(|file| file.target.clone()).collect()),
             ContainerOption::Mounts(mounts) => ("volumes", mounts.iter().map(actual_mount).collect()),
             ContainerOption::UnsetVariables(names) => ("environment", names.clone()),
+            ContainerOption::Templates => continue,
             other => ("unexpected", vec![format!("{other:?}")]),
         };
         facts.extend(values.iter().map(|value| format!("{key}: {value}")));

@@ -33,7 +33,6 @@ fn each_key_becomes_its_option() {
         ("mem_swappiness: 10", ContainerOption::MemorySwappiness(10)),
         ("oom_kill_disable: true", ContainerOption::OomKillDisable),
         ("domainname: example.org", ContainerOption::DomainName("example.org".into())),
-        ("hostname: '{{.Node.Hostname}}'", ContainerOption::Hostname("{{.Node.Hostname}}".into())),
         ("uts: host", ContainerOption::HostUts),
         ("userns_mode: host", ContainerOption::UserNamespace("host".into())),
         ("mac_address: 02-42-AC-11-00-02", ContainerOption::MacAddress("02:42:ac:11:00:02".into())),

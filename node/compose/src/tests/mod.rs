@@ -25,6 +25,7 @@ mod projects;
 mod pulls;
 mod roles;
 mod rollouts;
+mod templates;
 mod together;
 mod volumes;
 mod workloads;

@@ -75,6 +75,14 @@ fn volume_that_could_reach_the_host_needs_an_admin() {
 }
 
 #[test]
+fn source_that_a_node_expands_needs_an_admin() {
+    let declare = |volume| format!("name: shop\n{}volumes: {{d: {volume}}}", wrap("image: i\nvolumes: ['d:/data']"));
+    assert!(file_needs_admin(&declare("{name: 'blog_{{.Task.Slot}}', x-dunlin: {shared: true}}")));
+    assert!(!file_needs_admin(&declare("{name: '{{.Service.Name}}-{{.Task.Slot}}'}")));
+    assert!(!needs_admin("image: i\nhostname: 'a-{{.Task.Slot}}'"));
+}
+
+#[test]
 fn each_example_of_the_page_needs_an_admin() {
     let rows = section("Keys that need an admin").lines().map(|row| row.split('`').collect::<Vec<_>>());
     let examples: Vec<_> = rows.filter_map(|cells| Some((*cells.get(1)?, *cells.get(3)?))).collect();

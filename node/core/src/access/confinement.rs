@@ -20,6 +20,7 @@ use crate::contract::{ATTACHED_LABEL, AccessRejection, RUN_OF_LABEL};
 use crate::docker::EXPOSE_LABEL;
 use crate::images::WRITTEN_LABEL;
 use crate::images::stored::{StoredImage, is_files_name};
+use crate::template;
 use crate::view::mounts::normalize;
 
 /// The capabilities that Docker gives every container. Files add some of them back after `cap_drop: [ALL]`.
@@ -110,6 +111,8 @@ fn list_admin_settings(stack: &StackName, spec: &ServiceSpec) -> BTreeSet<&'stat
     ];
     let others = [
         (lists.iter().any(|count| *count > 1), "a second list of mounts"),
+        // The checks of paths and of owners read the text before its expansion.
+        (template::is_on(spec) && workload.mounts().iter().any(has_template), "a template in a mount's source"),
         (*priority > 0, "x-dunlin.priority above 0"),
         (*docker_view != DockerView::Host, "x-dunlin.docker"),
         (labels.keys().any(|name| is_reserved_label(name)), "a label of dunlin or Compose"),
@@ -119,6 +122,10 @@ fn list_admin_settings(stack: &StackName, spec: &ServiceSpec) -> BTreeSet<&'stat
     ];
     let others = others.into_iter().filter_map(|(is_set, setting)| is_set.then_some(setting));
     options.iter().filter_map(judge_option).chain(others).collect()
+}
+
+fn has_template(mount: &Mount) -> bool {
+    template::list_sources(&mut mount.clone()).into_iter().any(|text| template::is_template(text))
 }
 
 fn is_reserved_label(name: &str) -> bool {
@@ -134,7 +141,7 @@ fn judge_option(option: &ContainerOption) -> Option<&'static str> {
         User(_) | Hostname(_) | DomainName(_) | CapDrop(_) | ReadOnly | Init(_) | ShmSize(_) | GroupAdd(_) => None,
         ExtraHosts(_) | DnsServers(_) | DnsSearch(_) | DnsOptions(_) | NoNetwork | Tty | StdinOpen | Cpuset(_) => None,
         StartInterval(_) | MemorySwap(_) | MemorySwappiness(_) | SharesVolumes | NeverPull | UnsetVariables(_) => None,
-        Subpaths(_) | HostCgroupNamespace(false) => None,
+        Subpaths(_) | HostCgroupNamespace(false) | Templates => None,
         Configs(files) | Secrets(files) => unless(files.iter().all(|it| it.mode <= 0o777), "a file mode above 0777"),
         CapAdd(names) => unless(are_among(names, USUAL_CAPABILITIES), "cap_add beyond Docker's default"),
         Tmpfs(mounts) => {

@@ -12,6 +12,7 @@ use crate::allocation::env::{default_variables, device_numbers, environment};
 use crate::contract::{DriverCommand, Output, Outputs, StartSpec};
 use crate::data::homes::{self, host_names, implicit};
 use crate::network::container_names::names_for_start;
+use crate::template::Task;
 use crate::view::mounts::list_mount_points;
 
 impl Node {
@@ -59,7 +60,8 @@ impl Node {
     pub(super) fn send_start(&self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.get(&id) else { return };
         let Some(service) = &own.service else { return };
-        let spec = &service.spec;
+        let task = Task { id, record: &own.record, node: self.me, header: &self.config.header };
+        let spec = &*task.expand(&service.spec);
         out.push(Output::Driver(DriverCommand::Start(Box::new(StartSpec {
             alloc: id,
             attempt: own.attempt,

@@ -1,6 +1,7 @@
 //! Builds the network's map from the view. The cost is linear in hosts and replicas.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::MemberState;
@@ -9,6 +10,7 @@ use dunlin_gossip::model::{AllocId, Allocation, PortSpec, ServiceKey, ServiceSpe
 use dunlin_network::{Host, Location, Membership, NetworkMap, PortAlias, Replica, Service};
 
 use super::{Namespace, ingress};
+use crate::template::{self, Task};
 use crate::view::network::{has_engine_down, readiness, subnet_claims};
 use crate::view::{KnownNode, View};
 
@@ -72,7 +74,23 @@ pub(crate) fn service(view: &View, key: &ServiceKey) -> Service {
     let replicas = view.of_service(key).filter_map(|(node, id, alloc)| replica(view, node, id, alloc, is_on_host));
     (service.replicas, service.stranded) = replicas.partition(|replica| view.is_up(replica.node));
     service.sort_replicas();
+    if let Some(spec) = spec.filter(|spec| template::is_on(spec)) {
+        service.host_names = list_host_names(view, key, spec);
+    }
     service
+}
+
+/// Expands the template in a service's host name for each allocation.
+fn list_host_names(view: &View, key: &ServiceKey, spec: &ServiceSpec) -> BTreeMap<String, BTreeSet<AllocId>> {
+    let mut names: BTreeMap<String, BTreeSet<AllocId>> = BTreeMap::new();
+    for (node, id, record) in view.of_service(key).filter(|(.., alloc)| readiness(alloc).is_some()) {
+        let Some(header) = view.nodes().get(&node).and_then(|known| known.stated()) else { continue };
+        let task = Task { id, record, node, header };
+        for name in task.list_names(spec) {
+            names.entry(name).or_default().insert(id);
+        }
+    }
+    names
 }
 
 /// Follows a chain of `network_mode: service:`. Returns the service that owns the namespace, if that is another

@@ -62,7 +62,7 @@ fn set_one(
         O::HostNetwork => set_network_without_ports("host", body, host),
         O::NoNetwork => set_network_without_ports("none", body, host),
         // The pull code reads this option.
-        O::NeverPull => {}
+        O::NeverPull | O::Templates => {}
         O::Runtime(name) => host.runtime = Some(name),
         O::MemorySwap(bytes) => host.memory_swap = Some(bytes),
         O::MemorySwappiness(percent) => host.memory_swappiness = Some(percent.into()),

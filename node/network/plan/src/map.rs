@@ -1,6 +1,6 @@
 //! The hosts and services of the network, as one node knows them.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
@@ -93,6 +93,8 @@ pub struct Service {
     pub replicas: Vec<Replica>,
     /// The allocations that down hosts had last. They still run if only the host's agent is away.
     pub stranded: Vec<Replica>,
+    /// The names that a template in `hostname` gives its allocations, in lower case.
+    pub host_names: BTreeMap<String, BTreeSet<AllocId>>,
 }
 
 /// A service's membership in one network.

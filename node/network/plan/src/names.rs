@@ -35,11 +35,13 @@ pub struct NetworkNames {
     /// The service of each container. A container's default host name is the id of its allocation, or of an earlier
     /// one.
     allocations: BTreeMap<AllocId, ServiceKey>,
+    /// The services that have each name among their [`Service::host_names`].
+    host_names: BTreeMap<String, Vec<ServiceKey>>,
 }
 
 /// Which replicas of a service a name selects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Selection {
+enum Selection<'a> {
     /// The service as a whole.
     Service,
     /// `tasks.<service>`: all running replicas.
@@ -48,7 +50,12 @@ enum Selection {
     Slot(Slot),
     /// One container, by its default host name.
     Allocation(AllocId),
+    /// The containers that have the name through a template in `hostname`.
+    HostName(&'a str),
 }
+
+/// The services that a name refers to, and which of their replicas it selects.
+type Selected<'a> = (BTreeSet<&'a ServiceKey>, Selection<'a>);
 
 impl NetworkNames {
     /// Indexes a map for the DNS server of node `me`.
@@ -58,6 +65,7 @@ impl NetworkNames {
         let mut on_host = BTreeMap::new();
         let mut names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>> = BTreeMap::new();
         let mut allocations = BTreeMap::new();
+        let mut host_names: BTreeMap<String, Vec<ServiceKey>> = BTreeMap::new();
         let mut on_peers: BTreeMap<IpAddr, BTreeMap<String, Asker>> = BTreeMap::new();
         // A host without a subnet has no route to the pools.
         let find_routed = |node: NodeId| map.hosts.get(&node).filter(|host| host.pool_address().is_some());
@@ -80,6 +88,9 @@ impl NetworkNames {
                     add_service(members.entry(stack).or_insert_with(|| client(None)), key);
                 }
             }
+            for name in service.host_names.keys() {
+                host_names.entry(name.clone()).or_default().push(key.clone());
+            }
             let ServiceKey { stack, service: name } = key;
             for (network, membership) in &service.networks {
                 let own = [format!("{name}"), format!("{name}.{stack}"), format!("{name}.{network}")];
@@ -95,7 +106,18 @@ impl NetworkNames {
             on_peers.remove(&own.service_address);
         }
         let routes = map.ingress.http.private_names().cloned().collect();
-        Self { map, me, routes, search_domains: Vec::new(), containers, on_host, on_peers, names, allocations }
+        Self {
+            map,
+            me,
+            routes,
+            search_domains: Vec::new(),
+            containers,
+            on_host,
+            on_peers,
+            names,
+            allocations,
+            host_names,
+        }
     }
 
     /// Sets the search domains that containers get from the host.
@@ -114,23 +136,35 @@ impl NetworkNames {
     }
 
     /// Returns the services that a name refers to, and which of their replicas it selects.
-    fn select(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+    fn select<'a>(&'a self, client: &Asker, name: &'a str) -> Option<Selected<'a>> {
         let whole = self.find(client, name).map(|keys| (keys, Selection::Service));
         whole
+            .or_else(|| self.select_expanded_name(client, name))
             .or_else(|| self.select_part(client, name))
             .or_else(|| self.select_compose_container(client, name))
             .or_else(|| self.select_host_name(client, name))
     }
 
+    /// Selects by a host name that a template has made. The client's own stack hides the names of other stacks.
+    fn select_expanded_name<'a>(&'a self, client: &Asker, name: &'a str) -> Option<Selected<'a>> {
+        let stack = &client.services.first()?.stack;
+        let mut keys: BTreeSet<&ServiceKey> = self.host_names.get(name)?.iter().collect();
+        keys.retain(|key| self.map.services.get(*key).is_some_and(|service| self.shares_network(client, service)));
+        if keys.iter().any(|key| key.stack == *stack) {
+            keys.retain(|key| key.stack == *stack);
+        }
+        (!keys.is_empty()).then_some((keys, Selection::HostName(name)))
+    }
+
     /// Selects by `tasks.<service>` or `<slot>.<service>`.
-    fn select_part(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+    fn select_part<'a>(&'a self, client: &Asker, name: &'a str) -> Option<Selected<'a>> {
         let (first, rest) = name.split_once('.')?;
         let keys = self.find(client, rest)?;
         Some((keys, if first == "tasks" { Selection::Tasks } else { Selection::Slot(self.parse_slot(first)?) }))
     }
 
     /// Selects by `<stack>-<service>-<n>`, the name that Compose gives a container.
-    fn select_compose_container(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+    fn select_compose_container<'a>(&'a self, client: &Asker, name: &'a str) -> Option<Selected<'a>> {
         let (service, number) = name.rsplit_once(['-', '_'])?;
         let mut keys = self.find(client, service)?;
         keys.retain(|key| service.len() == key.stack.as_str().len() + 1 + key.service.as_str().len());
@@ -138,7 +172,7 @@ impl NetworkNames {
     }
 
     /// Selects by a container's default host name, with or without its stack.
-    fn select_host_name(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+    fn select_host_name<'a>(&'a self, client: &Asker, name: &'a str) -> Option<Selected<'a>> {
         let (first, stack) = name.split_once('.').map_or((name, None), |(first, stack)| (first, Some(stack)));
         let (alloc, key) = self.allocations.get_key_value(&AllocId::parse(first)?)?;
         let is_meant = stack.is_none_or(|stack| stack.eq_ignore_ascii_case(key.stack.as_str()));
@@ -170,7 +204,13 @@ impl NetworkNames {
         (!keys.is_empty()).then_some(keys)
     }
 
-    fn resolve_service(&self, client: &Asker, key: &ServiceKey, service: &Service, selection: Selection) -> Resolved {
+    fn resolve_service(
+        &self,
+        client: &Asker,
+        key: &ServiceKey,
+        service: &Service,
+        selection: Selection<'_>,
+    ) -> Resolved {
         let all = service.replicas.iter();
         let selected: Vec<&Replica> = match selection {
             Selection::Service => service.serving().collect(),
@@ -180,6 +220,10 @@ impl NetworkNames {
                 all.filter(|r| r.slot == slot && (r.is_running() || is_client(client, r))).collect()
             }
             Selection::Allocation(alloc) => all.filter(|it| it.alloc == alloc || it.host_name == Some(alloc)).collect(),
+            Selection::HostName(name) => {
+                let named = all.filter(|r| service.host_names.get(name).is_some_and(|ids| ids.contains(&r.alloc)));
+                named.filter(|r| r.is_running() || is_client(client, r)).collect()
+            }
         };
         let is_outside = !selected.is_empty() && selected.iter().all(|replica| replica.address().is_none());
         if selection == Selection::Service && !is_outside {
@@ -207,7 +251,11 @@ impl NetworkNames {
             Selection::Slot(Slot::Number(n)) if needs_published_ports => {
                 Some(format!("{n}.{}.{}", key.service, key.stack))
             }
-            Selection::Service | Selection::Tasks | Selection::Slot(_) | Selection::Allocation(_) => None,
+            Selection::Service
+            | Selection::Tasks
+            | Selection::Slot(_)
+            | Selection::Allocation(_)
+            | Selection::HostName(_) => None,
         };
         Resolved { addresses: selected.iter().filter_map(address).collect(), zone_name }
     }

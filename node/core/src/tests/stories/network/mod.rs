@@ -8,6 +8,7 @@ mod container_names;
 mod faults;
 mod floating;
 mod subnets;
+mod templates;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
