@@ -7,9 +7,10 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, SharedPart};
+use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, SharedPart, StartCondition};
 
 use super::{OwnAllocation, OwnAllocations};
+use crate::view::View;
 
 /// The run of a peer that an allocation has joined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +94,30 @@ impl OwnAllocations {
             Some((peer.clone(), PeerRun { alloc, attempt: other.attempt }))
         };
         own.peers().map(select).collect()
+    }
+
+    /// True if `depends_on` lets an allocation join these runs. It holds only for a run that the allocation has not
+    /// joined before.
+    pub(super) fn may_join(&self, view: &View, own: &OwnAllocation, runs: &Joined) -> bool {
+        let Some(spec) = own.spec() else { return true };
+        let stack = &own.record.replica.service.stack;
+        for (peer, run) in runs.iter().filter(|(peer, run)| own.joined.get(*peer) != Some(*run)) {
+            for dependency in view.list_dependencies_in(stack, spec, peer) {
+                let is_met = if dependency.service == *peer {
+                    let is_healthy = self.map.get(&run.alloc).is_some_and(|other| other.record.is_healthy());
+                    is_healthy || dependency.until != StartCondition::Healthy
+                } else {
+                    // A neighbour that is still in the old namespace looks healthy.
+                    let mut neighbours = self.of_peer(own, &dependency.service);
+                    view.is_dependency_met(stack, dependency)
+                        && neighbours.all(|(_, other)| self.lost_peer(other).is_none() && !other.stop.is_interrupted())
+                };
+                if !is_met {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     /// The allocation of `peer` in whose network namespace `own` runs.

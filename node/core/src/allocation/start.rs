@@ -37,7 +37,7 @@ impl OwnAllocations {
         self.strays.is_empty() && self.has_free_ports_and_devices(id) && offered(header).holds(&sum)
     }
 
-    /// Chooses the runs of its peers that an allocation joins. If it may not start or a peer is not there, it tries
+    /// Chooses the runs of its peers that an allocation joins. If it may not start or a peer is not ready, it tries
     /// again later, and the result is false.
     pub(crate) fn join_peers(&mut self, call: &mut Call<'_>, id: AllocId, may_start: bool) -> bool {
         let Some(own) = self.map.get(&id) else { return false };
@@ -46,6 +46,7 @@ impl OwnAllocations {
             call.effects.push(Effect::Examine(own.record.replica.clone()));
         }
 
+        let peers = peers.filter(|runs| self.may_join(call.view, own, runs));
         let Some((own, peers)) = self.map.get_mut(&id).zip(peers) else {
             self.postpone_start(id, call.now + LAZY_DELAY);
             return false;

@@ -166,6 +166,7 @@ fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Op
         exit_code: end.and_then(|end| end.code),
         reason: None,
         detail: super::volumes::describe_hold(view, at, alloc)
+            .or_else(|| waits_for_peer(view, alloc))
             .or_else(|| record.map(|r| r.detail))
             .filter(|detail| !detail.is_empty())
             .or_else(|| super::problems::network::describe_reach(node, at, alloc))
@@ -182,6 +183,18 @@ fn base_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Op
         Some(fault) if !row.detail.starts_with(&fault) => AllocationRow { detail: fault + "; " + &row.detail, ..row },
         Some(_) | None => row,
     }
+}
+
+/// A message if an allocation waits for a dependency before it joins the namespaces of a peer.
+fn waits_for_peer(view: &View, alloc: &Allocation) -> Option<String> {
+    if alloc.phase != Phase::Pending {
+        return None;
+    }
+    let key = &alloc.replica.service;
+    let spec = &view.services().get(key)?.service.spec;
+    let mut all = spec.workload.peers().flat_map(|(peer, _)| view.list_dependencies_in(&key.stack, spec, peer));
+    let unmet = all.find(|dependency| !view.is_dependency_met(&key.stack, dependency))?;
+    Some(WaitReason::Dependency { service: unmet.service.clone(), until: unmet.until, has_failed: false }.to_string())
 }
 
 /// The image of a replica at a revision.

@@ -7,7 +7,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Mode, ServiceKey, VolumeName};
+use dunlin_gossip::model::{
+    Dependency, Mode, ServiceKey, ServiceName, ServiceSpec, SharedPart, StackName, StartCondition, VolumeName,
+};
 use dunlin_placement::Misfit;
 
 use super::View;
@@ -45,6 +47,22 @@ impl View {
             }
         }
         found
+    }
+
+    /// The dependencies that live in the namespaces of a peer: the peer itself, and the services that join it too. They
+    /// hold for each new namespace, because they may be what makes it safe, as the client of a VPN does.
+    pub(crate) fn list_dependencies_in<'a>(
+        &'a self,
+        stack: &'a StackName,
+        spec: &'a ServiceSpec,
+        peer: &'a ServiceName,
+    ) -> impl Iterator<Item = &'a Dependency> {
+        let joins = move |spec: &ServiceSpec| spec.workload.peers().any(|it| it == (peer, SharedPart::Namespace));
+        spec.depends_on.iter().filter(move |dependency| {
+            let key = ServiceKey { stack: stack.clone(), service: dependency.service.clone() };
+            let is_inside = key.service == *peer || self.services.get(&key).is_some_and(|it| joins(&it.service.spec));
+            dependency.until != StartCondition::Finished && joins(spec) && is_inside
+        })
     }
 
     /// Why a peer without data of its own cannot stay on a node: a service that uses it has its data on another node.

@@ -1,8 +1,8 @@
 //! Services that use the network namespace or the volumes of a peer on their node.
 
 use dunlin_gossip::model::{
-    Affinity, Constraint, ContainerOption, DriverKind, Image, Peer, RestartCondition, Service, ServiceName,
-    VolumesFrom, Workload,
+    Affinity, Constraint, ContainerOption, Dependency, DriverKind, HealthCheck, Image, Peer, Probe, RestartCondition,
+    Service, ServiceName, StartCondition, VolumesFrom, Workload,
 };
 use dunlin_gossip::time::Duration;
 
@@ -139,4 +139,72 @@ fn volumes_from_outlasts_a_restart_of_the_peer() {
     cluster.run(Duration::from_secs(15));
     assert_eq!(run_of(&cluster, "vpn").map(|(_, run)| run.attempt), Some(2));
     assert_eq!(run_of(&cluster, "client"), Some((n, before)));
+}
+
+fn with_check(mut service: Service) -> Service {
+    let second = Duration::from_secs(1);
+    let probe = Probe::Command(vec!["true".to_string()]);
+    let start_period = Duration::from_secs(600);
+    service.spec.health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 3, start_period });
+    service
+}
+
+fn after(name: &str, until: StartCondition) -> Service {
+    let mut client = in_network();
+    client.spec.depends_on.push(Dependency { service: key(name).service, until, revision: None });
+    client
+}
+
+/// Deploys services to one host, and lets `vpn` crash. No check passes after that.
+fn crash_vpn(services: &[(&str, Service)]) -> Cluster {
+    let mut cluster = with_engines(1);
+    cluster.deploy(0, services);
+    cluster.until("the client has joined", 20, is_joined);
+    cluster.run(Duration::from_secs(2));
+    let (_, vpn) = run_of(&cluster, "vpn").expect("it runs");
+    cluster.hosts[0].unhealthy = true;
+    cluster.exit(0, vpn.alloc, Exit::Code(1));
+    cluster.run(Duration::from_secs(30));
+    cluster
+}
+
+#[test]
+fn client_joins_a_new_network_only_once_its_dependency_is_met() {
+    let vpn = with_check(container(Vec::new()));
+    assert!(is_joined(&crash_vpn(&[("vpn", vpn.clone()), ("client", after("vpn", StartCondition::Started))])));
+
+    let mut cluster = crash_vpn(&[("vpn", vpn), ("client", after("vpn", StartCondition::Healthy))]);
+    assert_eq!(run_of(&cluster, "client"), None);
+    cluster.hosts[0].unhealthy = false;
+    cluster.until("the client has joined the new network", 20, is_joined);
+}
+
+#[test]
+fn client_waits_for_a_dependency_that_joins_the_same_new_network() {
+    let client = after("firewall", StartCondition::Healthy);
+    let mut cluster =
+        crash_vpn(&[("vpn", container(Vec::new())), ("firewall", with_check(in_network())), ("client", client)]);
+    assert!(run_of(&cluster, "firewall").is_some());
+    assert_eq!(run_of(&cluster, "client"), None);
+    cluster.hosts[0].unhealthy = false;
+    cluster.until("the client has joined the new network", 20, is_joined);
+}
+
+#[test]
+fn client_waits_for_its_peer_after_a_reboot_and_says_so() {
+    let mut cluster = with_engines(1);
+    let mut client = after("vpn", StartCondition::Healthy);
+    client.spec.restart.condition = RestartCondition::Any;
+    cluster.deploy(0, &[("vpn", with_check(container(Vec::new()))), ("client", client)]);
+    cluster.until("the client has joined", 20, is_joined);
+    cluster.run(Duration::from_secs(2));
+
+    cluster.kill(0);
+    cluster.hosts[0].unhealthy = true;
+    cluster.boot(0);
+    cluster.run(Duration::from_secs(30));
+    assert!(run_of(&cluster, "vpn").is_some());
+    assert_eq!(run_of(&cluster, "client"), None);
+    let row = cluster.ps(0).into_iter().find(|row| row.service == "shop/client").expect("a row");
+    assert!(row.detail.contains("waits for vpn to be ready"), "{}", row.detail);
 }
