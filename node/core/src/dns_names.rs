@@ -1,7 +1,8 @@
 //! Publishes the data that DNS answers from, as a stream of changes.
 //!
 //! An instance is a ready allocation with an endpoint, on a node that is not down. Instances on suspect nodes are
-//! marked as suspect: a name resolves to them only if it has no others.
+//! marked as suspect: a name resolves to them only if it has no others. An unhealthy container that is its service's
+//! [last resort](View::is_last_resort) is such an instance too.
 //!
 //! A new or changed service is published in full. For large services that is rate-limited, with a pause that grows with
 //! their size. Other changes are published at once, and only for the affected places (a slot on a node).
@@ -74,8 +75,16 @@ impl Names {
     }
 
     /// Marks an allocation's place if the change affects DNS.
-    pub(crate) fn on_allocation(&mut self, node: NodeId, before: Option<&Allocation>, after: Option<&Allocation>) {
-        if before.and_then(ready_at) != after.and_then(ready_at)
+    pub(crate) fn on_allocation(
+        &mut self,
+        view: &View,
+        node: NodeId,
+        before: Option<&Allocation>,
+        after: Option<&Allocation>,
+    ) {
+        let is_last_resort = |alloc| view.is_last_resort(alloc);
+        let has_moved = before.and_then(|it| ready_at(view, it)) != after.and_then(|it| ready_at(view, it));
+        if (has_moved || before.is_some_and(is_last_resort) != after.is_some_and(is_last_resort))
             && let Some(alloc) = before.or(after)
         {
             self.mark_place(&alloc.replica, node);
@@ -160,7 +169,7 @@ impl Names {
         for (slot, node) in &places {
             if let Some(known) = view.nodes().get(node).filter(|known| is_resolvable(known)) {
                 let here = view.claims_at(*node, known, service, *slot);
-                instances.extend(here.filter_map(|alloc| instance_on(known, *node, alloc)));
+                instances.extend(here.filter_map(|alloc| instance_on(view, known, *node, alloc)));
             }
         }
         if planted(Bug::StaleEndpointKept) && instances.iter().all(|instance| instance.is_suspect) {
@@ -174,7 +183,7 @@ impl Names {
 /// True while a large service may not be published in full again. A service that has become small does not wait.
 fn must_wait(not_before: &BTreeMap<ServiceKey, Instant>, view: &View, service: &ServiceKey, now: Instant) -> bool {
     let is_large = || {
-        let all = view.of_service(service).filter(|(_, _, alloc)| live_endpoint(alloc).is_some());
+        let all = view.of_service(service).filter(|(_, _, alloc)| live_endpoint(view, alloc).is_some());
         all.take(SMALL + 1).count() > SMALL
     };
     not_before.get(service).is_some_and(|at| *at > now) && is_large()
@@ -189,25 +198,25 @@ fn is_resolvable(known: &KnownNode) -> bool {
     }
 }
 
-/// Where an allocation can be reached, if it is ready.
-fn ready_at(alloc: &Allocation) -> Option<&Endpoint> {
-    alloc.endpoint.as_ref().filter(|_| alloc.ready || planted(Bug::UnreadyAnswered))
+/// Where an allocation can be reached, if it is ready or a last resort.
+fn ready_at<'a>(view: &View, alloc: &'a Allocation) -> Option<&'a Endpoint> {
+    alloc.endpoint.as_ref().filter(|_| alloc.ready || view.is_last_resort(alloc) || planted(Bug::UnreadyAnswered))
 }
 
 /// Where an allocation can be reached, if it is ready and live.
-fn live_endpoint(alloc: &Allocation) -> Option<&Endpoint> {
-    ready_at(alloc).filter(|_| alloc.phase.is_live())
+fn live_endpoint<'a>(view: &View, alloc: &'a Allocation) -> Option<&'a Endpoint> {
+    ready_at(view, alloc).filter(|_| alloc.phase.is_live())
 }
 
 /// The DNS instance of an allocation, if it is ready and live.
 pub(crate) fn instance(view: &View, node: NodeId, alloc: &Allocation) -> Option<Instance> {
-    let known = live_endpoint(alloc).and_then(|_| view.nodes().get(&node))?;
-    instance_on(known, node, alloc)
+    let known = live_endpoint(view, alloc).and_then(|_| view.nodes().get(&node))?;
+    instance_on(view, known, node, alloc)
 }
 
 /// The DNS instance of an allocation whose node has already been looked up.
-fn instance_on(known: &KnownNode, node: NodeId, alloc: &Allocation) -> Option<Instance> {
-    let endpoint = live_endpoint(alloc)?;
+fn instance_on(view: &View, known: &KnownNode, node: NodeId, alloc: &Allocation) -> Option<Instance> {
+    let endpoint = live_endpoint(view, alloc)?;
     let header = known.header.as_ref();
     let header = header.filter(|header| endpoint.instance.is_none() && endpoint.node == header.service_address);
     // Allocate exactly: there is one such list per instance on every node.
@@ -216,7 +225,8 @@ fn instance_on(known: &KnownNode, node: NodeId, alloc: &Allocation) -> Option<In
     Some(Instance {
         slot: alloc.replica.slot,
         node,
-        is_suspect: known.state == Some(MemberState::Suspect) && !planted(Bug::SuspectAnswered),
+        is_suspect: view.is_last_resort(alloc)
+            || (known.state == Some(MemberState::Suspect) && !planted(Bug::SuspectAnswered)),
         revision: alloc.revision,
         address: endpoint.instance.unwrap_or(endpoint.node),
         second: header.and_then(|header| header.second_address),
@@ -273,10 +283,10 @@ fn service_change(view: &View, service: &ServiceKey) -> NameChange {
     let mut instances = Vec::new();
     // While a service starts, most of its claims are not ready. `for_each` skips them in an internal loop, which is
     // much faster than calling `next` for each.
-    let shown = view.of_service(service).filter(|(.., alloc)| live_endpoint(alloc).is_some());
+    let shown = view.of_service(service).filter(|(.., alloc)| live_endpoint(view, alloc).is_some());
     shown.for_each(|(node, _, alloc)| {
         let known = view.nodes().get(&node).filter(|known| is_resolvable(known));
-        instances.extend(known.and_then(|known| instance_on(known, node, alloc)));
+        instances.extend(known.and_then(|known| instance_on(view, known, node, alloc)));
     });
     NameChange::Service { service: service.clone(), about: about(view, service, current), instances }
 }

@@ -183,7 +183,7 @@ impl Node {
         let replica = &record.replica;
         self.journal.touch_allocation(self.me, id);
         let before = self.view.set_allocation(self.me, id, Some(Arc::clone(record)));
-        self.names.on_allocation(self.me, before.as_deref(), Some(record));
+        self.names.on_allocation(&self.view, self.me, before.as_deref(), Some(record));
         if before.is_none_or(|before| before.phase != record.phase) {
             self.log.replica(self.me, replica, AllocationEvent::PhaseChanged { phase: record.phase });
         }
@@ -199,7 +199,7 @@ impl Node {
         self.past.record(self.me, record);
         self.journal.touch_allocation(self.me, id);
         let before = self.view.set_allocation(self.me, id, None);
-        self.names.on_allocation(self.me, before.as_deref(), None);
+        self.names.on_allocation(&self.view, self.me, before.as_deref(), None);
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.mark(&replica.service);
         }

@@ -162,7 +162,7 @@ impl Node {
     }
 
     fn on_allocation(&mut self, node: NodeId, before: Option<&Allocation>, after: Option<&Allocation>, now: Instant) {
-        self.names.on_allocation(node, before, after);
+        self.names.on_allocation(&self.view, node, before, after);
         let Some(alloc) = after.or(before) else { return };
         if after.is_none() {
             self.past.record(node, alloc);
@@ -249,7 +249,7 @@ impl Node {
         let mut services = Vec::with_capacity(known.allocations.len());
         for alloc in known.allocations.values() {
             let replica = alloc.replica.clone();
-            if alloc.ready && !planted(Bug::MemberChangeUntold) {
+            if (alloc.ready || self.view.is_last_resort(alloc)) && !planted(Bug::MemberChangeUntold) {
                 self.names.mark_place(&replica, node);
             }
             services.push(replica.service.clone());

@@ -40,7 +40,7 @@ pub(crate) fn build_map(view: &View) -> HttpMap {
         });
     }
     if let Some((route, service)) = redirect_to_page(view).zip(crate::view::service_key(b"dunlin/page")) {
-        let upstream = Upstream { service, ports: BTreeMap::new() };
+        let upstream = Upstream { service, ports: BTreeMap::new(), last_resorts: BTreeSet::new() };
         routes.push(MappedRoute {
             upstream,
             auth_servers: Default::default(),
@@ -121,7 +121,8 @@ fn find_upstream(
 ) -> Upstream {
     let allocations = view.of_service(service).filter(|(.., alloc)| alloc.ready_once && alloc.holds_resources());
     let ports = allocations.filter_map(|(node, id, alloc)| Some((id, find_port(node, alloc)?)));
-    Upstream { service: service.clone(), ports: ports.collect() }
+    let last_resorts = view.of_service(service).filter(|(.., alloc)| view.is_last_resort(alloc)).map(|(_, id, _)| id);
+    Upstream { service: service.clone(), ports: ports.collect(), last_resorts: last_resorts.collect() }
 }
 
 /// The port at which the proxies reach a port inside a replica.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::dns_names;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
+use crate::view::View;
 
 /// An allocation as DNS sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -40,7 +41,7 @@ pub fn named(node: &Node, service: &str, stack: &str, left_out: impl Fn(&Instanc
     };
     let Some(key) = view.services().keys().find(is_meant) else { return Vec::new() };
     let state = |id| view.nodes().get(&id).and_then(|known| known.state);
-    let reason = |id, alloc: &Allocation| match why_not(state(id), alloc) {
+    let reason = |id, alloc: &Allocation| match why_not(view, state(id), alloc) {
         "" => dns_names::instance(view, id, alloc).and_then(|instance| left_out(&instance)).unwrap_or_default(),
         why => why.to_string(),
     };
@@ -51,8 +52,8 @@ pub fn named(node: &Node, service: &str, stack: &str, left_out: impl Fn(&Instanc
 }
 
 /// Why all DNS names exclude an allocation, by the rules of `dns_names.rs`; empty if they do not. Each name decides
-/// separately about allocations on suspect nodes.
-fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
+/// separately about last resorts, and about allocations on suspect nodes.
+fn why_not(view: &View, state: Option<MemberState>, alloc: &Allocation) -> &'static str {
     match state {
         Some(MemberState::Down) => return "its node is down",
         Some(MemberState::Left) => return "its node has left",
@@ -63,7 +64,7 @@ fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
     if !alloc.phase.is_live() {
         return "it is stopping or has ended";
     }
-    if !alloc.ready {
+    if !alloc.ready && !view.is_last_resort(alloc) {
         return "it is not ready: it is starting, or its health check fails";
     }
     match endpoint.ports.iter().any(|port| port.reach == Reach::Cluster) {

@@ -12,7 +12,7 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AddressClaim, Allocation, FloatingAddress, HostFault, NodeHeader, Phase, PoolChoice, Service, ServiceKey,
-    SubnetClaim, TakenPort,
+    ServiceSpec, SubnetClaim, TakenPort,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
@@ -149,6 +149,15 @@ impl View {
             || self.waves.staged.contains_key(service)
     }
 
+    /// True for a container that has been ready and now fails its Compose `healthcheck`. It may only be busy, so it
+    /// keeps its clients while its service has no ready replica.
+    pub(crate) fn is_last_resort(&self, alloc: &Allocation) -> bool {
+        let is_spared = |spec: &ServiceSpec| spec.spares_only_replica && spec.workload.image().is_some();
+        alloc.phase == Phase::Unhealthy
+            && alloc.ready_once
+            && self.services.get(&alloc.replica.service).is_some_and(|current| is_spared(&current.service.spec))
+    }
+
     /// The services that have allocations, in force or not.
     pub(crate) fn allocated_services(&self) -> impl Iterator<Item = &ServiceKey> {
         self.replicas.keys()
@@ -169,11 +178,12 @@ impl View {
 
     /// Handles an allocation being added, changed or removed.
     pub(super) fn note_network_allocation(&mut self, before: Option<&Allocation>, after: Option<&Allocation>) {
-        let shown = |alloc: &Allocation| Some((readiness(alloc)?, alloc.address));
+        let shown = |alloc: &Allocation| Some((readiness(alloc)?, alloc.address, self.is_last_resort(alloc)));
         let has_other_ports = before
             .zip(after)
             .is_some_and(|(before, after)| before.routed != after.routed || before.route_ports != after.route_ports);
-        self.addressing.map_version += u64::from(has_other_ports || before.and_then(shown) != after.and_then(shown));
+        let has_changed = has_other_ports || before.and_then(shown) != after.and_then(shown);
+        self.addressing.map_version += u64::from(has_changed);
         if let Some(ended) = before.filter(|_| after.is_none() && !self.addressing.removed.is_empty())
             && !self.replicas.contains_key(&ended.replica.service)
         {

@@ -1,6 +1,6 @@
 //! Decides which replicas get the requests of each HTTP route that enter at one host.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -72,6 +72,8 @@ pub struct Upstream {
     pub service: ServiceKey,
     /// The port of each allocation that has the route and has been ready.
     pub ports: BTreeMap<AllocId, u16>,
+    /// The unhealthy allocations that serve while none is ready.
+    pub last_resorts: BTreeSet<AllocId>,
 }
 
 impl Upstream {
@@ -80,9 +82,13 @@ impl Upstream {
         replicas.filter_map(|replica| Some((replica, *self.ports.get(&replica.alloc)?)))
     }
 
-    /// Only ready replicas serve. Requests wait if there is none, because one that crosses a stop signal is lost.
+    /// The ready replicas serve, or else the last resorts. Requests wait if there is neither, because one that crosses
+    /// a stop signal is lost.
     fn backends(&self, map: &NetworkMap, me: NodeId) -> Vec<Backend> {
-        let rank = |it: &Replica| (it.readiness == Readiness::Ready).then_some((!it.is_cut_off, !it.is_suspect));
+        let rank = |it: &Replica| {
+            let is_ready = it.readiness == Readiness::Ready;
+            (is_ready || self.last_resorts.contains(&it.alloc)).then_some((!it.is_cut_off, is_ready, !it.is_suspect))
+        };
         let reachable = self.replicas(map).filter_map(|(it, port)| Some((it, (find_address(map, me, it)?, port))));
         let reachable: Vec<_> = reachable.collect();
         let best = reachable.iter().filter_map(|(replica, _)| rank(replica)).max();

@@ -373,3 +373,55 @@ fn route_leads_to_port_80_of_a_host_only_if_a_program_has_taken_it_from_the_prox
         assert_eq!(problems(&cluster).contains(&"route-unreachable:shop/web".to_owned()), !is_taken);
     }
 }
+
+/// A site with a port and a check, as the parser makes it from a Compose `healthcheck`. It has one replica on a host.
+fn checked_site(replicas: u32) -> Service {
+    let mut service = bound_web(replicas);
+    service.spec.ports[0].published = Some(8080);
+    service.spec.http = vec![r#"{"host":"a.lan","port":"8080"}"#.to_owned()];
+    let second = Duration::from_secs(1);
+    let probe = Probe::Command(vec!["true".to_string()]);
+    service.spec.health =
+        Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: Duration::ZERO });
+    service.spec.spares_only_replica = true;
+    service
+}
+
+/// How many replicas get the requests of the route, and to how many the service's name in the zone leads.
+fn count_served(cluster: &Cluster) -> (usize, usize) {
+    (serving_ports(cluster).len(), cluster.hosts[0].names.get(&key("web")).map_or(0, Vec::len))
+}
+
+fn count_unhealthy(cluster: &Cluster) -> usize {
+    cluster.ps(0).iter().filter(|row| row.phase == "unhealthy").count()
+}
+
+#[test]
+fn unhealthy_container_keeps_its_clients_only_while_none_is_ready() {
+    let mut cluster = cluster_opening(2, 2);
+    written(&cluster.deploy(0, &[("web", checked_site(2))]));
+    cluster.until("both serve", 30, |cluster| count_served(cluster) == (2, 2));
+
+    cluster.hosts[1].unhealthy = true;
+    cluster.until("one is unhealthy", 5, |cluster| count_unhealthy(cluster) == 1);
+    assert_eq!(count_served(&cluster), (1, 1));
+    cluster.hosts[0].unhealthy = true;
+    cluster.until("both are unhealthy", 5, |cluster| count_unhealthy(cluster) == 2);
+    assert_eq!(count_served(&cluster), (2, 2));
+}
+
+#[test]
+fn unhealthy_only_container_gets_no_clients_if_it_was_never_ready_or_is_about_to_be_restarted() {
+    for (was_ready, is_spared, expected) in [(true, true, 1), (false, true, 0), (true, false, 0)] {
+        let mut cluster = cluster_opening(1, 1);
+        cluster.hosts[0].unhealthy = !was_ready;
+        let mut service = checked_site(1);
+        service.spec.spares_only_replica = is_spared;
+        written(&cluster.deploy(0, &[("web", service)]));
+        cluster.run(Duration::from_secs(5));
+
+        cluster.hosts[0].unhealthy = true;
+        cluster.until("it is unhealthy", 30, |cluster| count_unhealthy(cluster) == 1);
+        assert_eq!(count_served(&cluster), (expected, expected), "{was_ready} {is_spared}");
+    }
+}
