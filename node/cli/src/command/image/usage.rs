@@ -36,10 +36,13 @@ impl Usage {
         for row in rows.iter().filter(|row| row.service.split('/').next() == Some(stack)) {
             let Some(current) = row.revisions.iter().find(|it| it.revision == row.revision) else { continue };
             if store_name(&current.workload).is_ok_and(|name| is_upload_of(&name, &wanted)) {
+                // An automatic rollback writes no record, so only the failures have its time.
+                let failures = row.failures.iter().filter(|_| row.asked != row.revision);
+                let since_ms = failures.map(|failure| failure.at_ms).fold(current.at_ms, u64::max);
                 users.push(User {
                     digest: current.digest.clone(),
                     known: row.revisions.iter().filter_map(|it| it.digest.clone()).collect(),
-                    is_outdated: changed_ms.is_none_or(|changed_ms| changed_ms > current.at_ms),
+                    is_outdated: changed_ms.is_none_or(|changed_ms| changed_ms > since_ms),
                 });
             }
         }
@@ -77,12 +80,16 @@ impl Usage {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_core::query::RevisionRow;
+    use dunlin_core::query::{FailureRow, RevisionRow};
 
     use super::*;
 
     /// The use of a local image `app` from `changed_ms`, by a service that has run the first of these digests since 10.
     fn find_usage(digests: &[Option<&str>], changed_ms: u64) -> Usage {
+        Usage::new(&[make_row(digests)], "shop", "app", Some(changed_ms))
+    }
+
+    fn make_row(digests: &[Option<&str>]) -> RolloutRow {
         let describe = |(index, digest): (usize, &Option<&str>)| RevisionRow {
             revision: index.to_string(),
             at_ms: 10,
@@ -91,8 +98,16 @@ mod tests {
             ..RevisionRow::default()
         };
         let revisions = digests.iter().enumerate().map(describe).collect();
-        let row = RolloutRow { service: "shop/web".into(), revision: "0".into(), revisions, ..RolloutRow::default() };
-        Usage::new(&[row], "shop", "app", Some(changed_ms))
+        RolloutRow { service: "shop/web".into(), revision: "0".into(), revisions, ..RolloutRow::default() }
+    }
+
+    #[test]
+    fn upload_that_was_tagged_before_its_automatic_rollback_counts_as_left() {
+        let failures = vec![FailureRow { at_ms: 20, ..FailureRow::default() }];
+        let rows = [RolloutRow { asked: "1".into(), failures, ..make_row(&[Some("sha256:01"), Some("sha256:02")]) }];
+        let has_left = |at| Usage::new(&rows, "shop", "app", Some(at)).has_left("dunlin.invalid/app:latest@sha256:02");
+        assert!(has_left(15));
+        assert!(!has_left(25));
     }
 
     #[test]
