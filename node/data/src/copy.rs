@@ -1,7 +1,8 @@
 //! The side that holds the copy of a group of folders and files.
 //!
-//! Its folder has the file `state.json`, the journal and the history. Each root has a staging folder on the file system
-//! of its final place. The staging folders, with the journal replayed, always hold one whole cut.
+//! Its folder has the files `state.json` and `parents.json`, the journal and the history. Each root has a staging
+//! folder on the file system of its final place. The staging folders, with the journal replayed, always hold one whole
+//! cut.
 
 mod age;
 mod apply;
@@ -41,11 +42,13 @@ use reservations::Reservation;
 
 use crate::error::{AtPath as _, CopyError};
 use crate::history::PointKind;
+use crate::parents::{Parents, ParentsByRoot};
 use crate::staging::{self, DATA, Staging};
 use crate::wire::{Channel, Command, Reply};
 
 const STATE: &str = "state.json";
 const JOURNAL: &str = "journal";
+const PARENTS: &str = "parents.json";
 
 /// The right to read or change the files of the last cut.
 #[derive(Debug)]
@@ -104,6 +107,8 @@ pub struct GroupCopy {
     deletions: Mutex<Deletions>,
     reservations: Mutex<VecDeque<Reservation>>,
     ledger: Mutex<Ledger>,
+    /// The folders above the host paths of the last cut, as they were on its home.
+    parents: Mutex<ParentsByRoot>,
     history_error: Mutex<Option<String>>,
     /// When an hourly point last lacked room, and the free bytes then. None once a point has gone.
     shortage: Mutex<Option<(std::time::Instant, u64)>>,
@@ -116,6 +121,13 @@ pub struct GroupCopy {
     waiting: AtomicUsize,
     /// Each [`PinnedPoint`] holds a clone.
     pins: Arc<()>,
+}
+
+fn read_parents(path: &Path) -> io::Result<ParentsByRoot> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ParentsByRoot::new()),
+        read => Ok(serde_json::from_slice(&read?)?),
+    }
 }
 
 impl GroupCopy {
@@ -144,6 +156,10 @@ impl GroupCopy {
         {
             cut.at = cut.at.max(at);
         }
+        let parents = read_parents(&folder.join(PARENTS)).unwrap_or_else(|error| {
+            tracing::warn!(?folder, %error, "cannot read the modes of the folders above a copy; new ones are private");
+            ParentsByRoot::new()
+        });
         Ok(Self {
             folder: folder.to_owned(),
             host: host.to_owned(),
@@ -153,6 +169,7 @@ impl GroupCopy {
             deletions: Mutex::new(Deletions::open(folder, &ledger)?),
             reservations: Mutex::default(),
             ledger: Mutex::new(ledger),
+            parents: Mutex::new(parents),
             history_error: Mutex::default(),
             shortage: Mutex::default(),
             home_boot: Mutex::default(),
@@ -192,6 +209,12 @@ impl GroupCopy {
             members.iter().find(|member| member.root.name == *name).cloned().ok_or(CopyError::Incomplete)
         };
         names.iter().map(find).collect()
+    }
+
+    /// The folders above a root of the last cut, as they were on its home.
+    #[must_use]
+    pub fn find_parents(&self, name: &VolumeName) -> Parents {
+        self.parents.lock().get(name).cloned().unwrap_or_default()
     }
 
     /// True if it has staging folders, with or without a whole cut.
@@ -499,6 +522,22 @@ impl GroupCopy {
     fn replace_ledger(&self, ledger: Ledger) -> Result<(), CopyError> {
         self.write_state(&ledger)?;
         *self.ledger.lock() = ledger;
+        Ok(())
+    }
+
+    fn list_parents(&self) -> ParentsByRoot {
+        self.parents.lock().clone()
+    }
+
+    /// Only the stream's thread may call it.
+    fn replace_parents(&self, parents: &ParentsByRoot) -> Result<(), CopyError> {
+        if *self.parents.lock() == *parents {
+            return Ok(());
+        }
+        let path = self.folder.join(PARENTS);
+        let bytes = serde_json::to_vec(parents).at(&path)?;
+        AtomicFile::new(&path).private().write(&bytes, Durability::New).at(&path)?;
+        self.parents.lock().clone_from(parents);
         Ok(())
     }
 

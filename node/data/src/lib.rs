@@ -18,6 +18,7 @@ pub mod mount_point;
 pub mod old_copy;
 mod owed_mark;
 mod packing;
+mod parents;
 mod root;
 mod send;
 mod staging;
@@ -37,6 +38,7 @@ pub use history::room::{RoomNeeded, Shortage};
 pub use history::{FolderStorage, HistoryError, Point, PointKind, Storage, draw_password, expire_index_caches};
 pub use manifest::{LoggedCut, Manifest};
 pub use owed_mark::write_owed_mark;
+pub use parents::Parents;
 pub use root::{Examined, examine, find_mark};
 pub use send::{CutOutcome, FREEZE_LIMIT, Hold, Original, PATIENCE, Progress, Proof, Sender, Writers};
 pub use staging::{

@@ -48,6 +48,7 @@ use crate::error::CopyError;
 use crate::file_system::FileSystem;
 use crate::manifest::Manifest;
 use crate::packing::Packer;
+use crate::parents::Parents;
 use crate::stream_end::date_receipt;
 use crate::tree::{Entry, Summary};
 use crate::wire::{Channel, Command, Commit, Reply};
@@ -146,6 +147,8 @@ pub struct Sender {
     tail: Option<Tail>,
     /// The reason for a missing tail that the receiver has heard last.
     tail_obstacle: Option<String>,
+    /// For each root, the parents that the receiver has heard last. Empty if it does not take any.
+    reported_parents: Vec<Parents>,
     #[cfg(test)]
     pub(crate) omission: Option<Omission>,
     #[cfg(test)]
@@ -218,6 +221,7 @@ impl Sender {
             wants_tail: false,
             tail: None,
             tail_obstacle: None,
+            reported_parents: Vec::new(),
             #[cfg(test)]
             omission: None,
             #[cfg(test)]
@@ -433,6 +437,7 @@ impl Sender {
         }
         let after_reply = moment.saturating_duration_since(self.replied_at);
         let is_checked = matches!(self.check, Check::Ended { .. });
+        self.queue_parents();
         self.queue_clock(moment);
         self.channel.send_now(&Command::Commit(Commit { number: self.number, after_reply, bytes, is_checked }))?;
         let Reply::Committed { history_error } = self.read_reply()? else { return Err(CopyError::Protocol) };
@@ -444,6 +449,21 @@ impl Sender {
         self.committed_at = moment;
         self.history_error = history_error;
         Ok(())
+    }
+
+    /// Describes the folders above each root, if they have changed. The receiver needs them when this host is dead.
+    fn queue_parents(&mut self) {
+        for (source, reported) in self.sources.iter().zip(&mut self.reported_parents) {
+            match Parents::read(&source.path) {
+                Ok(parents) if parents != *reported => {
+                    self.channel.queue(&Command::Select(source.number as u32), &[]);
+                    self.channel.queue(&Command::Parents(parents.clone()), &[]);
+                    *reported = parents;
+                }
+                Ok(_) => {}
+                Err(error) => tracing::debug!(path = ?source.path, %error, "cannot read the folders above a root"),
+            }
+        }
     }
 
     /// Dates the cut or gap that follows.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::old_copy::{NOTE, remove_note};
+use crate::parents::Parents;
 use crate::tree::Entry;
 
 /// The name of the copy in its staging folder.
@@ -51,9 +52,9 @@ pub(crate) struct Staging {
 }
 
 impl Staging {
-    /// Opens a staging folder, and creates it and the folders above it if they are missing.
+    /// Opens a staging folder, and creates it and the folders above it if they are missing. All of these are private.
     pub(crate) fn open(path: &Path) -> Result<Self, CopyError> {
-        fs::create_dir_all(parent(path)).at(parent(path))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(parent(path)).at(parent(path))?;
         match DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             created => created.at(path)?,
@@ -209,9 +210,17 @@ pub fn is_occupied(path: &Path) -> Result<bool, CopyError> {
 /// Renames a copy from its staging folder to `destination`. Other data there is renamed to `aside`.
 /// Returns true if there was such data. After a crash at any step, the same call completes the work.
 ///
+/// The missing folders above `destination` become as `parents` describes them.
+///
 /// # Errors
 /// The copy is gone, or `destination` holds data and there is no `aside`.
-pub fn install(staging: &Path, id: CopyId, destination: &Path, aside: Option<&Path>) -> Result<bool, CopyError> {
+pub fn install(
+    staging: &Path,
+    id: CopyId,
+    destination: &Path,
+    parents: &Parents,
+    aside: Option<&Path>,
+) -> Result<bool, CopyError> {
     let has_copy = |path: &Path| Ok::<_, CopyError>(find(path).at(path)?.is_some_and(|found| CopyId::of(&found) == id));
     let copy = staging.join(DATA);
     if has_copy(&copy)? {
@@ -224,9 +233,7 @@ pub fn install(staging: &Path, id: CopyId, destination: &Path, aside: Option<&Pa
             remove_note(destination)?;
             fs::remove_dir(destination).at(destination)?;
         }
-        if !parent(destination).is_dir() {
-            fs::create_dir_all(parent(destination)).at(destination)?;
-        }
+        parents.create_above(destination)?;
         tracing::info!(from = ?staging, to = ?destination, "puts a copy in its place");
         fs::rename(&copy, destination).at(destination)?;
         remove_note(destination)?;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks, MAX_BLOCK};
 use crate::error::CopyError;
+use crate::parents::Parents;
 use crate::tree::Entry;
 
 /// The longest message. The extended attributes of one file are the largest part of any.
@@ -125,7 +126,14 @@ pub(crate) enum Command {
     Token(u64),
     /// Dates the next cut or gap.
     Clock(Receipt),
+    /// Describes the folders above the selected root. The receiver must have allowed that: see
+    /// [`Channel::ask_takes_parents`].
+    Parents(Parents),
 }
+
+/// The blocks of the [`Command::Describe`] that asks for [`Reply::TakesParents`]. A receiver of 0.5.0 answers each
+/// empty range with [`Reply::Done`].
+pub(crate) const PARENTS_QUESTION: Range<u32> = Range { start: u32::MAX, end: u32::MAX };
 
 /// The flags that a sender of 0.5.0 needs before it uses gaps, notes and tokens.
 const FIXED_FLAGS: u32 = 0b1101;
@@ -227,6 +235,8 @@ pub(crate) enum Reply {
     },
     /// The copy has this file, which [`Command::Known`] has named.
     HasKnown(WirePath),
+    /// The receiver knows [`Command::Parents`].
+    TakesParents,
 }
 
 /// Appends a message, with its length in front.
@@ -319,6 +329,16 @@ impl Channel {
     pub(crate) fn call(&mut self, command: &Command) -> Result<(), CopyError> {
         self.send_now(command)?;
         if matches!(self.read_reply()?, Reply::Done) { Ok(()) } else { Err(CopyError::Protocol) }
+    }
+
+    /// Asks whether the receiver knows [`Command::Parents`].
+    pub(crate) fn ask_takes_parents(&mut self) -> Result<bool, CopyError> {
+        self.send_now(&Command::Describe { path: WirePath::default(), blocks: PARENTS_QUESTION, block_size: 0 })?;
+        match self.read_reply()? {
+            Reply::TakesParents => Ok(true),
+            Reply::Done => Ok(false),
+            _ => Err(CopyError::Protocol),
+        }
     }
 
     /// Returns the receiver's reason instead of an error of the stream, if the receiver has closed it.

@@ -69,6 +69,8 @@ fn standby_takes_over_and_the_old_home_keeps_what_only_it_had() {
     let mut site = start_shop(2);
     let refusal = run(&site.hosts[1], "/root", &["volume", "promote", "shop_data"]).unwrap_err();
     assert!(refusal.contains("dunlin volume move shop_data h2"), "{refusal}");
+    site.hosts[0].sh("chown 70:71 /root/shop; chmod 750 /root/shop");
+    wait_for_writes(&site.hosts[0], "shop_data");
 
     site.drop_packets(0, 1);
     site.hosts[0].sh("docker exec $(docker ps --quiet) sh -c 'echo unsent >>/data/rows; sync'");
@@ -80,6 +82,7 @@ fn standby_takes_over_and_the_old_home_keeps_what_only_it_had() {
     assert!(promote(&site.hosts[1]).contains("of writes before h1 was found down"));
     assert_eq!(read(&site.hosts[1]), "one / one");
     assert_eq!(site.hosts[1].sh("docker volume inspect --format '{{.Labels.kind}}' shop_data"), "table");
+    assert_eq!(site.hosts[1].sh("stat -c '%u:%g %a' /root/shop"), "70:71 750");
     write(&site.hosts[1], "two");
 
     site.boot(0);

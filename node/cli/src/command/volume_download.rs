@@ -1,8 +1,8 @@
 //! `dunlin volume restore --to` with an agent on another host: fetches a volume of a point to this machine.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use dunlin_api::{POINT_ARCHIVE_ROOT, ReadPointFiles, Transport as _};
@@ -25,7 +25,7 @@ pub(super) fn download(client: &Client, request: ReadPointFiles, destination: &P
         return Err(Failure::new(Kind::Failed, what, "name a new folder"));
     }
     let parent = destination.parent().unwrap_or(destination);
-    fs::create_dir_all(parent).map_err(describe)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(describe)?;
     if is_in_use(destination, parent).map_err(describe)? {
         let what = cell(&format!("{} is a mount point or the working directory", destination.display()));
         return Err(Failure::new(Kind::Failed, what, "name a new folder in it"));

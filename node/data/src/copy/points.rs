@@ -19,6 +19,7 @@ use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
 use crate::history::{FolderStorage, History, Point, PointKind, Storage as _, send_volumes};
 use crate::old_copy::find_last_change;
+use crate::parents::{Parents, ParentsByRoot};
 use crate::staging::{DATA, find_device};
 use crate::wire::Channel;
 
@@ -109,7 +110,13 @@ impl GroupCopy {
                 || kind == PointKind::Hourly && (self.waiting.load(Ordering::Relaxed) > 0 || self.has_reservations());
             // The marks must not be earlier than the files, or a fork could pass for an ancestor.
             let marks = self.cut().ok_or(CopyError::Incomplete)?.list_marks();
-            let point = history.save(Point { marks, ..Point::new(cut.at, kind) }, &self.host, &roots, &gives_way)?;
+            let point = history.save(
+                Point { marks, ..Point::new(cut.at, kind) },
+                &self.host,
+                &roots,
+                self.list_parents(),
+                &gives_way,
+            )?;
             if is_suspect {
                 history.mark_suspect(cut.at)?;
             }
@@ -139,7 +146,7 @@ impl GroupCopy {
             let files = name_files(&damaged);
             tracing::warn!(%files, "the home has other bytes at the same size and time; sets the earlier ones aside");
             let new = Point { damaged_later: Some(files), ..Point::new(before.at, PointKind::SetAside) };
-            history.save(new, &self.host, &roots, &|| false)?;
+            history.save(new, &self.host, &roots, self.list_parents(), &|| false)?;
         }
         // A mass deletion may have joined the precaution during that save.
         let mut deletions = self.deletions.lock();
@@ -155,7 +162,7 @@ impl GroupCopy {
             marks: cut.list_marks(),
             ..Point::new(before.at, PointKind::Hourly)
         };
-        let Point { id, volumes, .. } = match history.save(new, &self.host, &roots, &|| false) {
+        let Point { id, volumes, .. } = match history.save(new, &self.host, &roots, self.list_parents(), &|| false) {
             // The set-aside point has the same files.
             Err(CopyError::NoRoom(_)) if !damaged.is_empty() => return self.deletions.lock().go_on_without_point(),
             saved => saved?,
@@ -229,9 +236,18 @@ impl GroupCopy {
         if let Some(point) = self.points()?.into_iter().rfind(has_data) {
             return Ok(point);
         }
-        self.change_history(|history| {
-            history.save(Point { marks, precedes_update, ..Point::new(at, kind) }, &self.host, roots, &|| false)
-        })
+
+        let mut parents = ParentsByRoot::new();
+        for (name, _) in roots.iter().filter(|(name, _)| name.is_folder()) {
+            match Parents::read(name.0.as_ref()) {
+                Ok(found) => {
+                    parents.insert(name.clone(), found);
+                }
+                Err(error) => tracing::warn!(%name, %error, "saves a point without the modes of the folders above"),
+            }
+        }
+        let new = Point { marks, precedes_update, ..Point::new(at, kind) };
+        self.change_history(|history| history.save(new, &self.host, roots, parents, &|| false))
     }
 
     /// Deletes points, and the data that only they have.
@@ -315,6 +331,7 @@ impl GroupCopy {
         if self.has_copy() || !self.points()?.is_empty() || self.folder.join(RESCUED).exists() {
             return Ok(());
         }
+        self.parents.lock().clear();
         dunlin_atomic_file::ignore_missing(fs::remove_dir_all(&self.folder)).at(&self.folder)
     }
 

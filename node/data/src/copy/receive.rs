@@ -26,11 +26,12 @@ use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::packing::Unpacker;
+use crate::parents::{Parents, ParentsByRoot};
 use crate::staging::{Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
 use crate::wire::{
-    Channel, Command, Commit, Description, HASHES_PER_MESSAGE, Reply, Shape, digest_known, encode_flags, read_frame,
-    read_payload,
+    Channel, Command, Commit, Description, HASHES_PER_MESSAGE, PARENTS_QUESTION, Reply, Shape, digest_known,
+    encode_flags, read_frame, read_payload,
 };
 
 /// The most known files of a root. Further ones are read.
@@ -93,6 +94,8 @@ pub(super) struct Receiver<'a> {
     /// The files that the next list need not read.
     known: Vec<u64>,
     token: Option<u64>,
+    /// The parents that this stream has described.
+    parents: ParentsByRoot,
 }
 
 impl<'a> Receiver<'a> {
@@ -133,6 +136,7 @@ impl<'a> Receiver<'a> {
             replied_at: crate::now(),
             known: Vec::new(),
             token: None,
+            parents: ParentsByRoot::new(),
         })
     }
 
@@ -160,6 +164,8 @@ impl<'a> Receiver<'a> {
                 Command::List { bytes, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => self.list(bytes, size)?,
                 Command::Known { token, digests } => self.add_known(token, digests),
                 Command::Token(token) => self.token = bind_to_boot(token),
+                Command::Parents(parents) => self.add_parents(parents)?,
+                Command::Describe { blocks: PARENTS_QUESTION, .. } => self.reply(&Reply::TakesParents)?,
                 // A sender of 0.5.0 asks in this way whether it may resume.
                 Command::Describe { blocks, .. } if blocks.is_empty() => self.reply(&Reply::Done)?,
                 Command::Describe { path, blocks, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => {
@@ -329,6 +335,7 @@ impl<'a> Receiver<'a> {
             members.push(Member { root: root.clone(), id: identify(&root.staging)? });
         }
         self.prepare_commit()?;
+        self.copy.replace_parents(&self.parents)?;
         self.is_saved = false;
 
         // No stream may change the copy under the token of another. The journal has no cut yet.
@@ -386,6 +393,14 @@ impl<'a> Receiver<'a> {
         let described = self.staging().find(path)?.map(|entry| Description::of(&entry, blocks, block_size)).transpose();
         drop(files);
         self.reply(&Reply::Described(described.at(&label(self.staging(), path))?))
+    }
+
+    fn add_parents(&mut self, parents: Parents) -> Result<(), CopyError> {
+        let root = self.roots.get(self.selected).filter(|_| parents.is_within_limits()).ok_or(CopyError::Protocol)?;
+        if root.name.is_folder() {
+            self.parents.insert(root.name.clone(), parents);
+        }
+        Ok(())
     }
 
     fn add_known(&mut self, token: u64, digests: Vec<u64>) {

@@ -81,7 +81,7 @@ impl GroupCopy {
         if history.list_points()?.iter().all(|point| point.precedes_update != precedes_update) {
             cut.check_present()?;
             let new = Point { marks: cut.list_marks(), precedes_update, ..Point::new(cut.at, PointKind::Last) };
-            history.save(new, &self.host, &list_protected(&cut), &|| false)?;
+            history.save(new, &self.host, &list_protected(&cut), self.list_parents(), &|| false)?;
         }
         self.reservations.lock().pop_front();
         Ok(())

@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Point, PointKind};
 use crate::attributes::Attributes;
+use crate::parents::ParentsByRoot;
 use crate::tree::Entry;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
@@ -323,13 +324,16 @@ pub(super) struct Snapshot {
     marks: PointMarks,
     #[serde(default, rename = "dunlin_damaged_later", skip_serializing_if = "Option::is_none")]
     damaged_later: Option<ChangedFiles>,
+    /// The folders above its host paths. Its trees have private placeholders for them.
+    #[serde(default, rename = "dunlin_parents", skip_serializing_if = "ParentsByRoot::is_empty")]
+    pub(super) parents: ParentsByRoot,
     /// The summary of a cluster's backup.
     #[serde(default, rename = "dunlin", skip_serializing_if = "Option::is_none")]
     pub(super) summary: Option<serde_json::Value>,
 }
 
 impl Snapshot {
-    pub(super) fn new(point: &Point, host: &str, tree: Id) -> Self {
+    pub(super) fn new(point: &Point, host: &str, tree: Id, parents: ParentsByRoot) -> Self {
         let mut tags = vec![
             format_kind(point.kind).to_owned(),
             format!("saved={}", point.saved_at.0),
@@ -346,6 +350,7 @@ impl Snapshot {
             tags,
             marks: point.marks.clone(),
             damaged_later: point.damaged_later.clone(),
+            parents,
             summary: None,
         }
     }
@@ -361,6 +366,7 @@ impl Snapshot {
             tags: Vec::new(),
             marks: PointMarks::new(),
             damaged_later: None,
+            parents: ParentsByRoot::new(),
             summary: Some(summary),
         }
     }

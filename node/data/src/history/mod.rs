@@ -41,6 +41,7 @@ use self::repository::{DATA, INDEX, Location, Repository, SNAPSHOTS};
 pub(crate) use self::save::Room;
 pub use self::storage::{FolderStorage, Storage};
 use crate::error::{AtPath as _, CopyError};
+use crate::parents::ParentsByRoot;
 
 /// The size of a chunk. A changed page of a database costs one.
 const CHUNK: u64 = 64 * 1024;
@@ -181,6 +182,7 @@ impl History {
         new: Point,
         host: &str,
         roots: &[(VolumeName, PathBuf)],
+        parents: ParentsByRoot,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Point, CopyError> {
         let saved_at = save::read_clock();
@@ -193,7 +195,7 @@ impl History {
         let (tree, bytes) = save::save_roots(&self.repository, roots, &new, previous, is_cancelled)?;
         let volumes = roots.iter().map(|(volume, _)| volume.clone()).collect();
         let point = Point { saved_at, volumes, bytes, ..new };
-        let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?;
+        let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree, parents))?;
         Ok(Point { id: id.to_string(), ..point })
     }
 
@@ -246,8 +248,8 @@ impl History {
 
     /// Stores a changed point under a new id. It keeps its time of save, on which later saves rely.
     fn repeat(&mut self, point: Point, host: &str) -> Result<Point, CopyError> {
-        let tree = self.load_snapshot(parse_id(&point.id)?)?.tree;
-        let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree))?.to_string();
+        let Snapshot { tree, parents, .. } = self.load_snapshot(parse_id(&point.id)?)?;
+        let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree, parents))?.to_string();
         if point.is_suspect {
             self.write_ids(SUSPECT, |other| other.is_suspect || other.id == id)?;
         }

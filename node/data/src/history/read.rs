@@ -28,12 +28,16 @@ pub(crate) fn send_volumes(
 ) -> Result<(), CopyError> {
     let mut send = || {
         let Reply::Ready(0) = channel.read_reply()? else { return Err(CopyError::Protocol) };
+        let takes_parents = channel.ask_takes_parents()?;
         for (root, volume) in (0..).zip(volumes) {
             channel.queue(&Command::Select(root), &[]);
             // A broken stream may have left a part of a copy. Only an entry that exists can be removed.
             channel.queue(&Command::Open(Path::new("").into(), Kind::Folder), &[]);
             channel.queue(&Command::Remove(Path::new("").into()), &[]);
-            read(volume, &mut |command, payload| channel.send(&command, payload))?;
+            read(volume, &mut |command, payload| match command {
+                Command::Parents(_) if !takes_parents => Ok(()),
+                _ => channel.send(&command, payload),
+            })?;
         }
         let commit = Commit { number: 1, after_reply: Duration::ZERO, bytes: 0, is_checked: true };
         channel.send_now(&Command::Commit(commit))?;
@@ -56,6 +60,10 @@ pub(super) fn read_volume(
     let no_volume = || HistoryError::NoVolume(volume.clone());
     let place = locate(volume).filter(|place| snapshot.covers(place)).ok_or_else(no_volume)?;
     let (tree, root) = find_root(index, snapshot.tree, &place)?.ok_or_else(no_volume)?;
+    if let Some(parents) = snapshot.parents.get(volume) {
+        emit(Command::Parents(parents.clone()), &[])?;
+    }
+
     let mut reader = Reader { index, emit, steps: Vec::new(), bytes: 0 };
     let mut first_names: HashMap<(u64, u64), PathBuf> = HashMap::new();
     let mut links = Vec::new();

@@ -48,7 +48,7 @@ impl Fixture {
     fn save_as(&mut self, kind: PointKind, roots: &[(&str, &str)]) -> Result<Point, CopyError> {
         let roots: Vec<_> = roots.iter().map(|(name, path)| (VolumeName((*name).into()), self.path(path))).collect();
         let count = History::list(&self.path("history")).unwrap().len() as u64;
-        self.history.save(Point::new(Wall(START + count * HOUR), kind), "oslo", &roots, &|| false)
+        self.history.save(Point::new(Wall(START + count * HOUR), kind), "oslo", &roots, ParentsByRoot::new(), &|| false)
     }
 
     fn save(&mut self) -> Point {
@@ -294,9 +294,9 @@ fn cancelled_save_leaves_no_point_and_prune_deletes_its_packs() {
     fs::write(fixture.path("data/db"), make_noise(1, 140)).unwrap();
     let roots = [(VolumeName("data".into()), fixture.path("data"))];
     let calls = Cell::new(0);
-    let saved = fixture
-        .history
-        .save(Point::new(Wall(0), PointKind::Hourly), "", &roots, &|| calls.replace(calls.get() + 1) > 135);
+    let saved = fixture.history.save(Point::new(Wall(0), PointKind::Hourly), "", &roots, ParentsByRoot::new(), &|| {
+        calls.replace(calls.get() + 1) > 135
+    });
     assert_matches!(saved, Err(CopyError::Cancelled));
     assert_eq!(History::list(&fixture.path("history")).unwrap(), []);
     let partial = fixture.list_files(DATA)[0].with_extension("partial");
@@ -415,7 +415,7 @@ fn set_aside_point_keeps_its_marks_and_files_after_the_original_is_dismissed_and
         marks: [(roots[0].0.clone(), Default::default())].into(),
         ..Point::new(Wall(START), PointKind::Hourly)
     };
-    let original = [fixture.history.save(new, "oslo", &roots, &|| false).unwrap().id];
+    let original = [fixture.history.save(new, "oslo", &roots, ParentsByRoot::new(), &|| false).unwrap().id];
     let kept = fixture.history.set_aside(&original[0], "oslo").unwrap();
 
     fixture.history.dismiss(&original).unwrap();

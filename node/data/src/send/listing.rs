@@ -11,6 +11,7 @@ use super::{Original, Sender};
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
+use crate::parents::Parents;
 use crate::root::{measure, read_mark};
 use crate::tree::Entry;
 use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, digest_known, takes_renames};
@@ -26,6 +27,9 @@ impl Sender {
         self.block_size = choose_block_size(self.measured.0);
         let Reply::Ready(held) = self.read_reply()? else { return Err(CopyError::Protocol) };
         self.number = self.number.max(held);
+        if self.channel.ask_takes_parents()? {
+            self.reported_parents = vec![Parents::default(); originals.len()];
+        }
 
         // The last stream has ended by now, so its log has all revocations that matter.
         let mut known = log.as_deref().and_then(|log| self.read_known(log, held));

@@ -105,9 +105,9 @@ fn install_keeps_other_data_and_can_be_repeated() {
     let [staging, destination, aside] = ["standby/staging", "destination", "aside"].map(|name| hosts.path(name));
     fs::create_dir(&destination).unwrap();
     fs::write(destination.join("file"), "old").unwrap();
-    assert_matches!(install(&staging, id, &destination, None), Err(CopyError::Occupied(_)));
+    assert_matches!(install(&staging, id, &destination, &Parents::default(), None), Err(CopyError::Occupied(_)));
     for _ in 0..2 {
-        assert!(install(&staging, id, &destination, Some(&aside)).unwrap());
+        assert!(install(&staging, id, &destination, &Parents::default(), Some(&aside)).unwrap());
         assert_eq!(describe(&destination), describe(&hosts.path("original")));
         assert_eq!(fs::read_to_string(aside.join("file")).unwrap(), "old");
     }
@@ -122,7 +122,7 @@ fn new_folder_at_the_destination_is_not_taken_for_a_lost_copy() {
     let_stamps_settle();
     fs::remove_dir(hosts.copy()).unwrap();
     fs::create_dir(hosts.path("destination")).unwrap();
-    let installed = install(&hosts.path("standby/staging"), id, &hosts.path("destination"), None);
+    let installed = install(&hosts.path("standby/staging"), id, &hosts.path("destination"), &Parents::default(), None);
     assert_matches!(installed, Err(CopyError::Lost(_)));
 }
 

@@ -13,6 +13,7 @@ mod limited_hosts;
 mod manifests;
 mod marks;
 pub(crate) mod model;
+mod parents;
 mod resuming;
 mod tails;
 

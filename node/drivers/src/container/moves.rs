@@ -93,8 +93,9 @@ impl Arrival {
         let aside = format!("{}.replaced-{}", beside.display(), self.seal.id);
         // A folder that could be replaced at the start of the move may have changed. It is too late to refuse.
         let may_replace = self.seal.in_the_way != InTheWay::Stays || name.is_folder();
-        let installed =
-            copy.hold_files(|| dunlin_data::install(staging, *id, &destination, may_replace.then_some(aside.as_ref())));
+        let free = may_replace.then_some(Path::new(&aside));
+        let parents = copy.find_parents(name);
+        let installed = copy.hold_files(|| dunlin_data::install(staging, *id, &destination, &parents, free));
         let mut set_aside = installed.map_err(permanent)?.then_some(aside);
         if let Some(path) = set_aside.take_if(|_| self.seal.in_the_way == InTheWay::IsDeleted) {
             tracing::info!(%name, path, "deletes the data that a restore has replaced; a point has it");

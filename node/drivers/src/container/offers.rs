@@ -296,7 +296,9 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         // A project quota or an encrypted folder forbids renames even within one mount.
         let mut checked = Err(error);
         if name.is_folder() && matches!(checked, Err(CopyError::OtherMount(_))) {
-            staging = destination.with_file_name(staging.file_name().unwrap_or_default());
+            // Only the installation creates missing folders, because it knows their owners and modes.
+            let nearest = destination.ancestors().skip(1).find(|folder| folder.is_dir()).unwrap_or(&destination);
+            staging = nearest.join(staging.file_name().unwrap_or_default());
             checked = dunlin_data::check_destination(&staging, &destination);
         }
         match checked {

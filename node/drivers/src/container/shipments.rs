@@ -108,7 +108,8 @@ fn seed_folder(folder: &Path, tree: &FileTree) -> io::Result<()> {
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
-    fs::create_dir_all(parent)?;
+    // The folders above it may have been private on the machine that has sent it.
+    make_private(parent)?;
     let staged = parent.join(format!(".{}.dunlin-seed", name.display()));
     remove_tree(&staged)?;
     write_tree(&staged, tree)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
 use dunlin_core::data::copies::Goal;
 use dunlin_core::view::mounts::is_within;
-use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, Point, PointKind};
+use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, Parents, Point, PointKind};
 use dunlin_drivers::judge_copy_error;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
@@ -303,7 +303,7 @@ impl Copier {
         let install = move || {
             let _turn = turn;
             for member in &cut.members {
-                dunlin_data::install(&member.root.staging, member.id, &destination, None)?;
+                dunlin_data::install(&member.root.staging, member.id, &destination, &Parents::default(), None)?;
             }
             slot.copy.clear()
         };
