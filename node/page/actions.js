@@ -100,7 +100,7 @@ function describePoint({ id, at_ms: at, kind, suspect, bytes: size, update }) {
 async function confirmRestore({ volume }) {
   const { points } = await call(`/v1/history/${encodeURIComponent(volume)}`);
   if (!points.length) return showDialog(`${volume} has no history`, h('p', 'Its standby saves a point every hour.'));
-  const others = [...new Set(points.flatMap((point) => point.volumes))].filter((other) => other !== volume);
+  const others = [...new Set(points.flatMap((point) => point.restores))].filter((other) => other !== volume);
   const content = [
     h('p', 'Its services restart with the data of that time. The present data becomes a point of the history.'),
     others.length > 0 && h('p', `This also sets back ${others.join(', ')}.`),

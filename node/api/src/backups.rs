@@ -207,7 +207,7 @@ pub struct RestoreBackupBody {
     pub stack: Option<String>,
     /// Restore only this volume or folder. It replaces the present data, which becomes a point of history.
     pub volume: Option<String>,
-    /// Also replace the other data of the volume's group.
+    /// Also replace the other data of the volume's group that belongs to its stack alone.
     #[serde(default)]
     pub with_group: bool,
     /// Write the volume to this new folder on the answering node instead.

@@ -45,7 +45,7 @@ routes! {
         point: Option<String>,
     } -> History, Write("dunlin volume history"), Admins;
 
-    /// Return a volume's group to a point, or write the volume of a point to a folder; /v1/moves shows the former
+    /// Return a volume's stack to a point, or write the volume of a point to a folder; /v1/moves shows the former
     POST "/v1/restores" StartRestore(RestoreBody) -> Option<WrittenBody>,
         Write("dunlin volume ls"), Deployers, open_to_ui();
 
@@ -153,6 +153,17 @@ pub struct PointRow {
     /// The update or rollback that it preceded.
     #[serde(default)]
     pub update: Option<UpdateRow>,
+    /// In the history of a volume: those of `volumes` that a restore of it replaces. Empty if that would be refused.
+    #[serde(default)]
+    pub restores: Option<Vec<String>>,
+}
+
+impl PointRow {
+    /// The volumes and folders that a restore replaces. A node of 0.5.0 replaces all.
+    #[must_use]
+    pub fn list_restored(&self) -> &[String] {
+        self.restores.as_ref().unwrap_or(&self.volumes)
+    }
 }
 
 /// `POST /v1/restores`.

@@ -12,6 +12,7 @@ use dunlin_core::contract::{AgentRejection, BackupRejection, Rejection, Request}
 use dunlin_core::data::backup::edits::{check_target, find_target};
 use dunlin_core::data::backup::schedule::{choose_coordinator, read_status};
 use dunlin_core::data::backup::summary::Scope;
+use dunlin_core::data::sharing::{RestoreScope, choose_restored};
 use dunlin_core::dates::zone;
 use dunlin_core::jobs::cron;
 use dunlin_core::query;
@@ -245,6 +246,12 @@ async fn restore_volume(
         };
         roots = context.handle.read(is_beside).await?;
     }
+    let mut warnings = Vec::new();
+    if body.to.is_none() {
+        let named = volume.clone();
+        RestoreScope { roots, warnings } =
+            context.handle.read(move |it| choose_restored(it.view(), &named, &roots)).await??;
+    }
     let volumes = roots.iter().map(ToString::to_string).collect();
     let data = vec![BackupData { volumes, node: context.handle.names(vec![node]).await?.pop(), ..describe_part(part) }];
     let mut report = BackupRestore { backup: describe_backup(&id, &summary), data, ..BackupRestore::default() };
@@ -262,8 +269,9 @@ async fn restore_volume(
     let name = access.name.ok_or(BackupRejection::NotAdded)?;
     report.notes.push("its services stop for a moment, and the present data becomes a point of history".to_owned());
     if part.roots.len() > 1 && !body.with_group {
-        report.notes.push("the other data of its group stays as it is; --with-group restores that too".to_owned());
+        report.notes.push("other data stays as it is; --with-group also restores the rest of its stack".to_owned());
     }
+    report.notes.extend(warnings);
     if !body.dry_run {
         let point = PointId { node, group: part.group, id: part.snapshot.clone(), target: Some(name) };
         report.order = Some(context.submit(by, Request::RestoreData { volume, point, roots }).await?);

@@ -12,6 +12,7 @@ use dunlin_core::contract::{
     AccessRejection, MoveFailure, ProblemReason, Promotion, Rejection, Request, VolumeRejection,
 };
 use dunlin_core::data::copies::verdict::should_undo_deletion;
+use dunlin_core::data::sharing::choose_restored;
 use dunlin_core::query::CopyStatus;
 use dunlin_core::requests::copies::{SurveyedCopy, choose_copy};
 use dunlin_core::{Node, query};
@@ -81,6 +82,7 @@ impl Held {
             bytes: point.bytes,
             folder: self.copy.history.display().to_string(),
             update: None,
+            restores: None,
         }
     }
 
@@ -309,9 +311,15 @@ async fn list_history(call: ApiCall<ListHistory>) -> Result<History, Rejection> 
     let grant = call.by.grant.clone();
     let describe = move |node: &Node| {
         let mut rows = Vec::new();
+        // Most points have the same roots.
+        let mut scopes = BTreeMap::new();
         for (it, point) in held.iter().flat_map(|it| it.copy.points.iter().map(move |point| (it, point))) {
             let update = super::updates::find_preceded(node.view(), &grant, it.copy.group, point);
-            rows.push(PointRow { update, ..it.describe(point) });
+            let scope = scopes
+                .entry(&point.volumes)
+                .or_insert_with(|| choose_restored(node.view(), &volume, &point.volumes).unwrap_or_default());
+            let restores = Some(scope.roots.iter().map(ToString::to_string).collect());
+            rows.push(PointRow { update, restores, ..it.describe(point) });
         }
         rows
     };

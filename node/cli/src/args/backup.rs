@@ -136,7 +136,7 @@ pub(crate) struct BackupRestore {
     /// Restore one volume or folder; its present data becomes a point of history
     #[arg(long, value_name = "NAME")]
     pub(crate) volume: Option<String>,
-    /// Also replace the data that was saved at the same moment as the volume
+    /// Also replace the other data of the volume's stack that was saved at the same moment
     #[arg(long, conflicts_with_all = ["all", "stack", "to"])]
     pub(crate) with_group: bool,
     /// Write the volume to this new folder on the agent's host instead

@@ -59,8 +59,8 @@ pub(crate) enum Volume {
     History(VolumeHistory),
     /// Return a volume to a point of its history, or write that point to a folder
     ///
-    /// Without --to, the services stop, the present data is saved as a point, and all data in the chosen point is
-    /// restored.
+    /// Without --to, the services stop, the present data is saved as a point, and the data of the volume's stack goes
+    /// back. Data that several stacks write to goes back only if you name it.
     #[command(after_help = "Examples:\n  dunlin volume restore shop_data --at 2h\n  \
                             dunlin volume restore shop_data --at '2026-03-01 14:30+01:00' --to /tmp/old")]
     Restore(VolumeRestore),

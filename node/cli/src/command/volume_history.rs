@@ -207,8 +207,9 @@ pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
         eprintln!("warning: a later check found the copy wrong, so this point may be wrong too");
     }
     let state = format!("the state of {} (point {})", format_both_times(point.at_ms), short_id(&point));
-    if args.to.is_none() && !args.yes && stdin().is_terminal() && stderr().is_terminal() {
-        eprintln!("{}", cell(&format!("this returns {} to {state}", point.volumes.join(", "))));
+    let restored = point.list_restored().join(", ");
+    if args.to.is_none() && !args.yes && !restored.is_empty() && stdin().is_terminal() && stderr().is_terminal() {
+        eprintln!("{}", cell(&format!("this returns {restored} to {state}")));
         eprintln!("the services stop for a moment, and the present data becomes a point of history");
         input::confirm("Restore this?")?;
     }
@@ -226,6 +227,7 @@ pub(super) fn restore(client: &Client, args: &VolumeRestore) -> CommandResult {
     let written = progress::with_progress(|| format!("restoring {name}"), request)?;
     let done = match &written {
         Some(written) => {
+            write::print_remarks(written);
             let volumes = volume_move::wait_for_restore(client, &before, written)?;
             format!("restored {} to {state}; the data from before is a point now", volumes.join(", "))
         }

@@ -335,7 +335,7 @@ pub enum Request {
     },
     /// Makes a node that has a copy the home.
     Promote(Promotion),
-    /// Replaces a volume, and the other data in a point of its history, by that point.
+    /// Replaces a volume, and the other data of its stack in a point of its history, by that point.
     RestoreData {
         /// The volume or folder.
         volume: VolumeName,

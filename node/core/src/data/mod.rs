@@ -9,6 +9,7 @@
 //! | `moves` | the steps that take data to another node |
 //! | [`failover`] | when a standby takes over |
 //! | [`updates`] | when a new version waits for a point of its data |
+//! | [`sharing`] | which data of a group a restore takes |
 //! | [`backup`] | what a backup has, and when it is made and deleted |
 
 pub mod backup;
@@ -17,5 +18,6 @@ pub mod deploy;
 pub mod failover;
 pub(crate) mod homes;
 pub(crate) mod moves;
+pub mod sharing;
 pub mod standby;
 pub mod updates;

@@ -23,6 +23,7 @@ use crate::data::failover::conditions::{MIN_VOTERS, Unarmed, is_outvoted};
 use crate::data::homes::{home_of, home_stamp};
 use crate::data::moves::orders::{cancel, find_order, moves_with_drain, new_id, order_promotion};
 use crate::data::moves::{check_members, write_order};
+use crate::data::sharing::choose_restored;
 use crate::data::standby::scope::may_span_sites;
 use crate::snapshot::{Batch, Snapshot};
 use crate::text::home_name;
@@ -185,7 +186,19 @@ pub(crate) fn promote(cluster: Snapshot<'_>, asked: &Promotion, wall: Wall) -> R
     Ok((batch, warnings))
 }
 
-/// The batch that orders a home to replace its data by a point, which has these roots.
+/// The batch that restores a volume and the other data of its stack from a point with these roots, and the warnings.
+pub(crate) fn restore_own(
+    cluster: Snapshot<'_>,
+    volume: &VolumeName,
+    point: &PointId,
+    roots: &[VolumeName],
+    wall: Wall,
+) -> Result<(Batch, Vec<String>), Rejection> {
+    let scope = choose_restored(cluster.view, volume, roots)?;
+    Ok((restore(cluster, volume, point, &scope.roots, wall)?, scope.warnings))
+}
+
+/// The batch that orders a home to replace these roots by those of a point.
 pub(crate) fn restore(
     cluster: Snapshot<'_>,
     volume: &VolumeName,

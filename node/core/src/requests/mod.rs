@@ -173,8 +173,7 @@ impl Node {
             }
             Request::Promote(to) => self.write_plan(bare, copies::promote(self.snapshot(), &to, wall)?, now, wall),
             Request::RestoreData { volume, point, roots } => {
-                let batch = copies::restore(self.snapshot(), &volume, &point, &roots, wall)?;
-                self.write(bare, batch, DEFAULT_ACK, now, wall)
+                self.write_plan(bare, copies::restore_own(self.snapshot(), &volume, &point, &roots, wall)?, now, wall)
             }
             Request::DetachData { volume } => self.write(bare, volumes::detach(view, &volume)?, DEFAULT_ACK, now, wall),
             Request::MoveIn(project) => self.write(bare, self.plan_move_in(&project, wall)?, move_in::ACK, now, wall),

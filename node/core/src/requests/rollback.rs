@@ -87,7 +87,7 @@ pub fn choose_update(
     }
 }
 
-/// Chooses the point of each root that the stack can write, among those that the nodes have listed.
+/// Chooses the point of each root that only the stack can write, among those that the nodes have listed.
 ///
 /// # Errors
 /// A group has no point from before the update, or another stack needs the present state of a root.
@@ -132,16 +132,11 @@ pub fn choose_points(
         }
     }
 
-    // The points of a rollback have only the roots that it has replaced.
     if update.rollback.is_none() {
-        chosen.retain(|root, _| scope::is_own(view, &stack, id, root));
-    }
-    for root in chosen.keys() {
-        // Version 0.4.0 has rolled back the data of other stacks too, and that has to be undone.
-        if update.rollback.is_none() {
-            scope::check_own_paths(view, &stack, id, root)?;
-        }
-        scope::check_later_versions(view, &stack, id, root)?;
+        scope::keep_own_roots(view, &stack, id, &mut chosen)?;
+    } else {
+        // The points of a rollback have only the roots that it has replaced. Up to 0.5.0, other stacks may share those.
+        chosen.keys().try_for_each(|root| scope::check_later_versions(view, &stack, id, root))?;
     }
     if chosen.is_empty() { Err(StackRejection::NoPoint { stack, id }) } else { Ok(chosen) }
 }
@@ -257,8 +252,7 @@ pub fn preview(node: &Node, asked: &StackRollback) -> Result<Preview, Rejection>
     }
     for name in view.data_of_stack(stack) {
         if !sources.keys().any(|root| is_within(&name.0, &root.0)) {
-            let is_read_only = scope::list_own_paths(view, stack, asked.update, &name).is_empty();
-            let why = if is_read_only { "is mounted read-only" } else { "has no point" };
+            let why = scope::explain_kept(view, stack, asked.update, &name);
             preview.warnings.push(format!("{} {why}, and keeps its present data", name.describe()));
         }
     }

@@ -143,7 +143,7 @@ rejections! {
         /// A rollback would take back data that another stack needs.
         "rollback-shares-data" (BadRequest) {
             TakesOtherData { stack: StackName, other: StackName, path: VolumeName } =>
-                error("{path} of stack {other} would go back too, because the folders of both stacks are nested")
+                error("{path} would go back too, and stack {other} writes to it")
                 remedy("get the files of {stack} with `dunlin volume restore --to`, and roll back without data"),
             OtherWriterUpdated { stack: StackName, other: StackName, path: VolumeName } =>
                 error("stack {other} writes to {path} too, and was updated since")

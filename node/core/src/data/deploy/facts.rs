@@ -13,6 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataOwner, DriverKind, Home, NodeHeader, Service, ServiceName, StackName, VolumeName};
 use serde::{Deserialize, Serialize};
 
+use super::other_stacks::list_data_of_others;
 use crate::contract::paths::{Finding, MemoryFolder};
 use crate::view::View;
 use crate::view::mounts::{binds, list_enclosing};
@@ -41,6 +42,8 @@ pub struct Cluster {
     pub runs_on: BTreeMap<ServiceName, NodeId>,
     /// The host paths that the services of other stacks mount for writing.
     pub written_by_others: BTreeSet<String>,
+    /// The data that other stacks use, each with whether that stack can write to it.
+    pub data_of_others: BTreeMap<(VolumeName, StackName), bool>,
 }
 
 impl Cluster {
@@ -57,6 +60,7 @@ impl Cluster {
             in_force: BTreeMap::new(),
             runs_on: BTreeMap::new(),
             written_by_others: BTreeSet::new(),
+            data_of_others: BTreeMap::new(),
         }
     }
 
@@ -104,6 +108,7 @@ impl Cluster {
             in_force,
             runs_on,
             written_by_others,
+            data_of_others: stack.map(|stack| list_data_of_others(view, stack)).unwrap_or_default(),
         }
     }
 

@@ -8,7 +8,7 @@
 //!
 //! Reading order: `facts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
-//! changed specifications), `ties` (services that stay on their host), `notes`, `journals`, `protection`, `unnamed` and `obstacles` (the messages).
+//! changed specifications), `ties` (services that stay on their host), `notes`, `journals`, `protection`, `unnamed`, `other_stacks` and `obstacles` (the messages).
 
 mod apply;
 mod continuity;
@@ -21,6 +21,7 @@ mod last_deploy;
 mod layout;
 mod notes;
 mod obstacles;
+mod other_stacks;
 mod paths;
 pub(crate) mod protection;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub use facts::{Cluster, Container, FoundHome, Inquiry, Occasion, RenamedMount, 
 pub use found_images::keep_images;
 pub use notes::{Note, check_home};
 pub use obstacles::Obstacle;
+pub use other_stacks::SharedData;
 pub use paths::SQLITE;
 use paths::memory::is_memory_volume;
 pub use paths::portable::may_ship_unasked;
@@ -209,6 +211,7 @@ impl Deploy {
         }
         notes.extend(Ties { rules: &rules, treatments: &treatments, found: &found }.apply(&mut services));
         notes.extend(notes::about_paths(&rules, &treatments, &services));
+        notes.extend(other_stacks::name_sharers(&self.stack, &services, cluster));
         notes.extend(journals::warn(&self, survey));
         notes.extend(notes::about_found(&found, cluster, survey));
         let homes = self.found_homes(&services, found, survey);

@@ -13,7 +13,7 @@ use super::facts::{Cluster, Report, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
 use super::journals::describe_danger;
 use super::paths::{Rules, Treatment, kind};
-use super::{FoundHome, Obstacle};
+use super::{FoundHome, Obstacle, SharedData};
 use crate::contract::Message;
 use crate::contract::paths::{Kind, LocalPath, SlowFile};
 use crate::text::{listed, quoted};
@@ -89,6 +89,8 @@ pub enum Note {
     ImageNotKept { image: String, node: String },
     /// Docker Compose still runs containers of a project with the stack's name.
     ComposeRuns(ComposeProject),
+    /// Other stacks use the same data.
+    Shared(SharedData),
 }
 
 impl Note {
@@ -104,6 +106,7 @@ impl Note {
                 | Self::MayChange { .. }
                 | Self::StillMounted { .. }
                 | Self::DataUnused { .. }
+                | Self::Shared(SharedData { has_several_writers: false, .. })
         )
     }
 }
@@ -467,6 +470,7 @@ impl fmt::Display for Note {
                 write!(f, "{node} did not say which image {image} it has, so the registry's may migrate the data there")
             }
             Self::ComposeRuns(project) => project.fmt(f),
+            Self::Shared(data) => data.fmt(f),
         }
     }
 }

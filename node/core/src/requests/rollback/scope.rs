@@ -1,28 +1,16 @@
 //! Decides which data a rollback may take back. A group can have the data of several stacks.
 
-use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
 
-use dunlin_gossip::model::{ServiceKey, ServiceSpec, StackName, UpdateId, VolumeName};
+use dunlin_gossip::model::{StackName, UpdateId, VolumeName};
 
 use crate::contract::StackRejection;
+use crate::data::sharing::{list_writers, list_written, name_stacks};
 use crate::data::updates::{list_services, version_of};
 use crate::view::View;
-use crate::view::mounts::name_source;
 use crate::view::moves::are_nested;
-
-/// The volumes and paths through which a service can write to a root.
-fn list_written(view: &View, key: &ServiceKey, spec: &ServiceSpec, root: &VolumeName) -> Vec<VolumeName> {
-    let mut ties = view.ties(key, spec);
-    ties.retain(|name| are_nested(name, root));
-    let named = spec.workload.mounts().iter().filter_map(|mount| Some((name_source(mount, &key.stack)?, mount)));
-    let mounts: Vec<_> = named.filter(|(name, _)| ties.iter().any(|tie| are_nested(name, tie))).collect();
-    // No mount names implicit data, or the data of a process.
-    if mounts.is_empty() {
-        return ties;
-    }
-    mounts.into_iter().filter(|(_, mount)| !mount.read_only).map(|(name, _)| name).collect()
-}
 
 /// The volumes and paths through which a stack could write to a root, just before an update or at any time since.
 pub(super) fn list_own_paths(view: &View, stack: &StackName, id: UpdateId, root: &VolumeName) -> BTreeSet<VolumeName> {
@@ -39,7 +27,7 @@ pub(super) fn list_own_paths(view: &View, stack: &StackName, id: UpdateId, root:
 }
 
 /// True if a stack could write to a root, or has created it for a service that is gone.
-pub(super) fn is_own(view: &View, stack: &StackName, id: UpdateId, root: &VolumeName) -> bool {
+fn is_own(view: &View, stack: &StackName, id: UpdateId, root: &VolumeName) -> bool {
     // The mounts of a removed service are unknown, so it may have written to a root that the others only read.
     let present = list_services(view, stack);
     let mut undone = view.updates_of(stack).filter(|(other, _)| *other >= id);
@@ -57,11 +45,8 @@ pub(super) fn list_other_writers(
     stack: &StackName,
     root: &VolumeName,
 ) -> BTreeSet<(StackName, VolumeName)> {
-    let mut writers = BTreeSet::new();
-    for (key, current) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
-        let paths = list_written(view, key, &current.service.spec, root);
-        writers.extend(paths.into_iter().map(|path| (key.stack.clone(), path)));
-    }
+    let mut writers = list_writers(view, root);
+    writers.retain(|(other, _)| other != stack);
     writers
 }
 
@@ -75,17 +60,47 @@ fn is_updated_since(view: &View, stack: &StackName, id: UpdateId) -> bool {
     })
 }
 
-/// Checks that a root has no data of another stack alone.
-pub(super) fn check_own_paths(
+/// Keeps the roots that belong to a stack alone.
+///
+/// # Errors
+/// The stack shares all its roots. Or a root has its folder in or around that of another stack, so that the old
+/// version would find its own data migrated.
+pub(super) fn keep_own_roots<T>(
     view: &View,
     stack: &StackName,
     id: UpdateId,
-    root: &VolumeName,
+    roots: &mut BTreeMap<VolumeName, T>,
 ) -> Result<(), StackRejection> {
-    let own = list_own_paths(view, stack, id, root);
-    match list_other_writers(view, stack, root).into_iter().find(|(_, path)| !own.contains(path)) {
-        Some((other, path)) => Err(StackRejection::TakesOtherData { stack: stack.clone(), other, path }),
-        None => Ok(()),
+    roots.retain(|root, _| is_own(view, stack, id, root));
+    let mut shared = BTreeMap::new();
+    for root in roots.keys() {
+        let own = list_own_paths(view, stack, id, root);
+        for (other, path) in list_other_writers(view, stack, root) {
+            if !own.contains(&path) {
+                return Err(StackRejection::TakesOtherData { stack: stack.clone(), other, path });
+            }
+            shared.insert(root.clone(), other);
+        }
+    }
+
+    roots.retain(|root, _| !shared.contains_key(root));
+    match shared.pop_first() {
+        Some((path, other)) if roots.is_empty() => {
+            Err(StackRejection::TakesOtherData { stack: stack.clone(), other, path })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Says why data of a stack does not go back with the rest.
+pub(super) fn explain_kept(view: &View, stack: &StackName, id: UpdateId, name: &VolumeName) -> String {
+    let others: BTreeSet<StackName> = list_other_writers(view, stack, name).into_iter().map(|(it, _)| it).collect();
+    if list_own_paths(view, stack, id, name).is_empty() {
+        "is mounted read-only".into()
+    } else if others.is_empty() {
+        "has no point".into()
+    } else {
+        format!("is shared with {}", name_stacks(&others))
     }
 }
 

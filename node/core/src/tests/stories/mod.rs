@@ -48,6 +48,7 @@ mod restarts;
 mod rollbacks;
 mod rollouts;
 mod secrets;
+mod shared_data;
 mod spare_images;
 mod stand_ins;
 mod standby_images;

@@ -312,7 +312,7 @@ fn undo_without_its_point_names_the_node_that_is_down() {
 }
 
 /// Deploys a stack whose service mounts these folders, of which some may end in `:ro`.
-fn deploy_with_folders(cluster: &mut Cluster, stack: &str, version: u32, folders: &[&str]) {
+pub(super) fn deploy_with_folders(cluster: &mut Cluster, stack: &str, version: u32, folders: &[&str]) {
     let paths: Vec<&str> = folders.iter().map(|folder| folder.trim_end_matches(":ro")).collect();
     let mut service = mounting(&paths, &paths);
     let Workload::Docker(container) = &mut service.spec.workload else { unreachable!() };
@@ -362,15 +362,20 @@ fn rollback_takes_only_the_roots_that_its_stack_can_write() {
 }
 
 #[test]
-fn rollback_of_a_shared_root_is_refused_while_another_writer_has_a_later_version() {
-    let mut cluster = update_beside_cloud(&["/photos"], &["/photos"]);
-    assert!(choose_roots(&cluster, &["/photos"]).is_ok());
+fn rollback_leaves_a_root_that_another_stack_writes_to() {
+    let cluster = update_beside_cloud(&["/photos"], &["/photos", "/shop"]);
+    assert_eq!(choose_roots(&cluster, &["/photos", "/shop"]).expect("roots"), ["/shop"]);
 
-    deploy_with_folders(&mut cluster, "cloud", 2, &["/photos"]);
-    assert_matches!(choose_roots(&cluster, &["/photos"]), Err(StackRejection::OtherWriterUpdated { .. }));
+    let sources = [(volume("/shop"), source(GROUP))].into();
+    let asked = StackRollback { sources, ..with_data(last_update(&cluster).0) };
+    let warnings = preview(cluster.hosts[0].node.as_ref().expect("it runs"), &asked).expect("a preview").warnings;
+    assert_eq!(warnings, ["/photos is shared with stack cloud, and keeps its present data"]);
+}
 
-    deploy_with_folders(&mut cluster, "cloud", 1, &["/photos"]);
-    assert!(choose_roots(&cluster, &["/photos"]).is_ok());
+#[test]
+fn rollback_is_refused_if_its_stack_shares_all_its_data() {
+    let cluster = update_beside_cloud(&["/photos"], &["/photos"]);
+    assert_matches!(choose_roots(&cluster, &["/photos"]), Err(StackRejection::TakesOtherData { .. }));
 }
 
 #[test]
@@ -381,21 +386,32 @@ fn rollback_is_refused_if_its_folder_is_nested_with_that_of_another_stack() {
     }
 }
 
-#[test]
-fn rollback_of_an_earlier_version_that_took_data_of_another_stack_can_be_undone() {
-    let cluster = update_beside_cloud(&["/cloud"], &["/shop"]);
-    let (target, update) = last_update(&cluster);
+/// The number of roots that go back if `shop` undoes a rollback which has replaced `/cloud` and `/shop`.
+fn count_undone_roots(cluster: &Cluster) -> Result<usize, StackRejection> {
+    let (target, update) = last_update(cluster);
     let id = UpdateId(target.0 + 1);
     let rollback = DataRollback { target, sources: [].into(), restored: [].into(), state: RollbackState::Done };
     let points = Some([(GROUP, PointState::Kept)].into());
-    let mut view = view_of(&cluster, 0).clone();
+    let mut view = view_of(cluster, 0).clone();
     view.copies
         .updates
         .insert((stack(), id), StackUpdate { points, rollback: Some(rollback), ..update.clone() }.into());
 
     let volumes = [volume("/cloud"), volume("/shop")].into();
     let point = Point { volumes, precedes_update: Some(id), ..Point::new(cluster.wall(), PointKind::Last) };
-    assert_eq!(choose_points(&view, &stack(), id, vec![(source(GROUP), point)]).expect("roots").len(), 2);
+    Ok(choose_points(&view, &stack(), id, vec![(source(GROUP), point)])?.len())
+}
+
+#[test]
+fn rollback_that_took_data_of_another_stack_can_be_undone_unless_that_has_a_later_version() {
+    let mut cluster = update_beside_cloud(&["/cloud"], &["/shop"]);
+    assert_matches!(count_undone_roots(&cluster), Ok(2));
+
+    deploy_with_folders(&mut cluster, "cloud", 2, &["/cloud"]);
+    assert_matches!(count_undone_roots(&cluster), Err(StackRejection::OtherWriterUpdated { .. }));
+
+    deploy_with_folders(&mut cluster, "cloud", 1, &["/cloud"]);
+    assert_matches!(count_undone_roots(&cluster), Ok(2));
 }
 
 #[test]

@@ -153,7 +153,7 @@ impl App {
                 let points = history.points.into_iter();
                 let actions = points.map(|it| Action::Restore {
                     label: describe_point(&it, self.now_ms()),
-                    volumes: it.volumes.len(),
+                    volumes: it.list_restored().len(),
                     point: it.id,
                 });
                 self.offer(volume, actions.collect(), usize::MAX);
