@@ -1,8 +1,8 @@
 //! P3 and P5 for jobs. Each slot finishes within a bounded time after the last fault. A slot does not run once all
 //! nodes know that it has finished. No more slots run at once than the job's parallelism allows.
 //!
-//! A node may report a job as permanently failed only if one of its processes failed. A job that can only fail must be
-//! reported so if it has a retry limit.
+//! A node may report a job as permanently failed only if one of its processes failed, or if a fault may have used up the
+//! only try of a migration. A job that can only fail must be reported so if it has a retry limit.
 //!
 //! The guarantee is at least once. A rerun counts only if the first result had time to spread, and is enforced only by
 //! a scenario's limits.
@@ -16,6 +16,7 @@ use super::{Broken, p3_crons};
 use crate::check::expected;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
+use crate::scenario::Action;
 use crate::world::World;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Behaviour;
@@ -70,7 +71,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             // A process that is stopped for its timeout may still exit with code 0 before the signal takes effect.
             let takes = Duration::from_millis(behaviour.finish_ms);
             let has_reason = world.truth.failed.contains(&(key.clone(), behaviour.version))
-                || job.timeout.is_some_and(|most| most < takes);
+                || job.timeout.is_some_and(|most| most < takes)
+                || (job.backoff_limit == 0 && may_lose_migration(world, &key, &service));
             (!has_reason).then_some("has failed permanently, though none of its processes failed")
         } else {
             (behaviour.is_bad() && is_bounded && has_host()).then_some("can only fail, but has not failed permanently")
@@ -84,6 +86,14 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         }
     }
     Ok(())
+}
+
+/// True if a service waits for a job in a container, and the scenario does more than deploy.
+fn may_lose_migration(world: &World, key: &ServiceKey, job: &Service) -> bool {
+    let wanted = expected::wanted(world);
+    job.spec.workload.image().is_some()
+        && wanted.iter().any(|(_, it)| it.spec.awaited_jobs().any(|name| *name == key.service))
+        && world.scenario.timeline.iter().any(|step| !matches!(step.action, Action::Deploy { .. }))
 }
 
 /// True if a job slot has finished, or never will because its job has failed. A global job's slot is not affected by

@@ -345,8 +345,28 @@ impl Story {
     ///
     /// # Errors
     /// The violations of the run, or a parse error in the story.
-    pub fn settle(mut self, within: &str, core: impl Into<Vec<HostNo>>) -> Result<(), String> {
-        let core = core.into();
+    pub fn settle(self, within: &str, core: impl Into<Vec<HostNo>>) -> Result<(), String> {
+        finish(self.create_world(within, core.into())?)
+    }
+
+    /// Runs the story as [`Self::settle`] does, and shows the world to `watch` every `pause`.
+    #[cfg(test)]
+    pub(crate) fn settle_watched(
+        self,
+        within: &str,
+        core: Vec<HostNo>,
+        pause: Nanos,
+        mut watch: impl FnMut(&World) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut world = self.create_world(within, core)?;
+        while world.now + pause < world.scenario.end {
+            world.advance(pause);
+            watch(&world)?;
+        }
+        finish(world)
+    }
+
+    fn create_world(mut self, within: &str, core: Vec<HostNo>) -> Result<World, String> {
         if !core.is_empty() {
             self = self.add_step(Action::Calm { core: Target::Hosts(core) });
         }
@@ -356,11 +376,7 @@ impl Story {
         }
         self.scenario.settle = within;
         self.scenario.end = self.scenario.quiet_from().max(self.now) + within + AFTER;
-        let mut world = World::new(Arc::new(self.scenario), Seed(self.seed));
-        world.run();
-        let broken: Vec<String> =
-            world.checks.violations.iter().map(|v| format!("{} {}", v.invariant, v.detail)).collect();
-        if broken.is_empty() { Ok(()) } else { Err(broken.join("\n")) }
+        Ok(World::new(Arc::new(self.scenario), Seed(self.seed)))
     }
 
     /// Runs the story up to its present time, for a test that looks at the world then.
@@ -373,6 +389,13 @@ impl Story {
         world.run();
         world
     }
+}
+
+/// Runs a world to its end, and returns its violations.
+fn finish(mut world: World) -> Result<(), String> {
+    world.run();
+    let broken: Vec<String> = world.checks.violations.iter().map(|v| format!("{} {}", v.invariant, v.detail)).collect();
+    if broken.is_empty() { Ok(()) } else { Err(broken.join("\n")) }
 }
 
 /// Prints a scenario as a story, in the form of a test function.

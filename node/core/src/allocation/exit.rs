@@ -93,9 +93,12 @@ impl OwnAllocations {
         }
         own.reset_run(detail.clone());
         // The rollout counted the failed health check when it happened, perhaps in an earlier attempt. Do not count the
-        // restart too.
-        let is_counted = was_interrupted && matches!(verdict, Verdict::Restart(_));
-        if verdict != Verdict::Final(true) && !is_counted {
+        // restart too, unless the check did not count because of a migration.
+        let is_counted =
+            was_interrupted && matches!(verdict, Verdict::Restart(_)) && !call.view.may_be_migrating(&own.record);
+        // The new version is not to blame, and only it can finish its migration.
+        let is_cut_short = !was_interrupted && exit.is_from_outside() && call.view.may_roll_back_on_data(&own.record);
+        if verdict != Verdict::Final(true) && !is_counted && !is_cut_short {
             self.count_failure(call, id, &detail, wall);
         }
 

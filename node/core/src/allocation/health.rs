@@ -15,6 +15,11 @@ use super::state::Trigger;
 use super::{Call, OwnAllocations, Urgency};
 use crate::contract::{ContainerFacts, DriverCommand, EXEC_START_PATIENCE, ProbeOutcome};
 
+/// The text of a failed check. `is_migrating` is true if the failure causes no rollback for that reason.
+fn describe_failure(failure: &str, is_migrating: bool) -> String {
+    if is_migrating { shorten(&format!("may be migrating its data; {failure}")) } else { shorten(failure) }
+}
+
 impl OwnAllocations {
     /// Handles the driver's facts about a container that is about to start, or that was adopted.
     pub(crate) fn on_inspected(&mut self, call: &mut Call<'_>, id: AllocId, attempt: u32, facts: ContainerFacts) {
@@ -92,14 +97,15 @@ impl OwnAllocations {
             return self.publish(call, id, Urgency::Now);
         };
 
-        let text = shorten(failure);
+        let is_migrating = !own.was_ready && call.view.may_be_migrating(&own.record);
+        let text = describe_failure(failure, is_migrating);
         own.record.ready = false;
         own.record.detail.clone_from(&text);
         own.unhealthy_since = Some(call.now);
         // A rollback would interrupt it.
         let is_first_start = own.record.is_in_first_start();
         self.publish(call, id, Urgency::Now);
-        if !is_first_start && !self.has_paused_neighbour(id) {
+        if !is_first_start && !is_migrating && !self.has_paused_neighbour(id) {
             self.count_failure(call, id, &text, wall);
         }
     }
@@ -123,10 +129,11 @@ impl OwnAllocations {
 
         // Some images have a check that never passes with a user's settings. That must not fail each of their updates.
         let is_regression = own.record.awaits_image_check || own.record.is_healthy();
-        let text = shorten(&format!("its image's {failure}"));
+        let is_migrating = own.record.awaits_image_check && call.view.may_be_migrating(&own.record);
+        let text = describe_failure(&format!("its image's {failure}"), is_migrating);
         own.record.image_health = Some(Box::new(ImageHealth::Unhealthy(text.clone())));
         self.publish(call, id, Urgency::Now);
-        if is_regression {
+        if is_regression && !is_migrating {
             self.count_failure(call, id, &text, wall);
         }
     }

@@ -285,6 +285,12 @@ impl Exit {
     pub const fn is_kill(self) -> bool {
         matches!(self, Self::Signal(9) | Self::Code(137))
     }
+
+    /// True for an end by SIGTERM or SIGKILL, or together with the host.
+    #[must_use]
+    pub const fn is_from_outside(self) -> bool {
+        self.is_kill() || matches!(self, Self::Signal(15) | Self::Code(143) | Self::Lost)
+    }
 }
 
 /// Why a start failed.

@@ -35,6 +35,9 @@ impl Node {
             && (self.startup.may_claim(now) || !own.is_waiting_task(&self.view))
             && !own.has_ended_elsewhere(&self.view)
             && (own.job().is_none() || self.view.find_running_dependent(&own.record.replica.service).is_none())
+            // A migration may have run while this node was down.
+            && (self.startup.may_claim(now) || !own.spec().is_some_and(|spec| spec.stops_for_jobs))
+            && !self.view.is_overtaken_by_migration(&own.record)
             && self.owned.has_room_for(id, own, &self.config.header)
             && !implicit::has_other_writer(self.snapshot(), id)
             && !own.spec().is_some_and(is_held)

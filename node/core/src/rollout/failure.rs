@@ -4,7 +4,8 @@
 //!
 //! - an exit after the monitored time, even if another agent or node has the replica by then;
 //! - a replica that never ran for lack of room;
-//! - a replica that was added after all others were updated: a finished rollout stays finished.
+//! - a replica that was added after all others were updated: a finished rollout stays finished;
+//! - a failure whose rollback would interrupt a migration, or run an earlier job.
 //!
 //! A canary that is promoted by health is monitored until a later slot has started to update.
 
@@ -57,7 +58,12 @@ pub(crate) fn new_failure(
     let (_, rollout) = view.rollout(&replica.service)?;
     let attempt = rollout.attempt;
     let is_target = in_force == Some(revision) && rollout.from.is_some();
-    let is_tolerated = view.update_policy(&replica.service).on_failure == FailureAction::Retry;
+    let is_job = view.services().get(&replica.service).is_some_and(|it| it.service.mode.job().is_some());
+    let is_tolerated = match view.update_policy(&replica.service).on_failure {
+        FailureAction::Retry => true,
+        FailureAction::Pause | FailureAction::Continue => false,
+        FailureAction::Rollback => is_job || view.has_other_migration(&replica),
+    };
     let is_recorded = || view.failures(&replica.service, revision).any(|failure| failure.replica == replica);
     if !is_target || is_tolerated || is_recorded() || has_joined_late(cluster, attempt, &replica, revision) {
         return None;

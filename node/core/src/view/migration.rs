@@ -1,14 +1,18 @@
 //! The rules for a *migration*: a job for whose completion another service waits.
 //!
 //! It converts data, so neither a second run nor the old version of its dependents may see that data half done.
+//! A service with data may also migrate that itself, as it starts. An automatic rollback must interrupt neither kind.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Phase, ReplicaKey, ServiceKey, ServiceSpec, StartCondition};
+use dunlin_gossip::model::{
+    Allocation, FailureAction, MountSource, Phase, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, StartCondition,
+};
 
 use super::View;
+use super::mounts::is_engine_socket;
 
 impl View {
     /// True for a migration in a container that has no retries. It is not repeated after an interruption either.
@@ -43,13 +47,31 @@ impl View {
         if !spec.stops_for_jobs || self.unmet_dependency(service).is_none() {
             return false;
         }
-        let old = self.running(service).and_then(|revision| self.at_revision(service, revision));
-        if old.is_some_and(|old| *spec == ServiceSpec { restarted_ms: spec.restarted_ms, ..old.spec.clone() }) {
+        if self.running(service).is_some_and(|old| self.differs_only_by_restart(service, old, spec)) {
             return false;
         }
         // Without old replicas, a job may have completed since they stopped.
         let mut jobs = spec.depends_on.iter().filter(|it| it.until == StartCondition::Finished);
         jobs.any(|job| !self.is_dependency_met(&service.stack, job)) || !self.has_old_replica(service)
+    }
+
+    fn differs_only_by_restart(&self, service: &ServiceKey, old: RevisionId, spec: &ServiceSpec) -> bool {
+        let old = self.at_revision(service, old);
+        old.is_some_and(|old| *spec == ServiceSpec { restarted_ms: spec.restarted_ms, ..old.spec.clone() })
+    }
+
+    /// True for an old replica that must not start, because a later migration has begun. Its host was down by then.
+    pub(crate) fn is_overtaken_by_migration(&self, old: &Allocation) -> bool {
+        let service = &old.replica.service;
+        let Some(current) = self.services.get(service).filter(|it| it.revision != old.revision) else { return false };
+        let spec = &current.service.spec;
+        if !spec.stops_for_jobs || self.differs_only_by_restart(service, old.revision, spec) {
+            return false;
+        }
+        self.list_awaited_jobs(service).iter().any(|job| {
+            self.of_service(job).any(|(.., run)| run.epoch > old.epoch && run.phase != Phase::Pending)
+                || self.finished(job).any(|end| end.epoch > old.epoch)
+        })
     }
 
     /// True if the old replicas of a service have to stop, because a node has claimed a job for which it waits.
@@ -89,6 +111,42 @@ impl View {
                 && self.of_service(key).any(|(node, _, alloc)| alloc.holds_resources() && self.is_up(node))
                 && self.list_awaited_jobs(key).contains(job)
         })
+    }
+
+    /// True if an allocation has data, and its failure could bring the previous revision back on that.
+    pub(crate) fn may_roll_back_on_data(&self, alloc: &Allocation) -> bool {
+        let service = &alloc.replica.service;
+        let is_on_trial = self.update_policy(service).on_failure == FailureAction::Rollback
+            && self.rollout(service).is_some_and(|(_, it)| it.of == alloc.revision && it.from.is_some());
+        if !is_on_trial {
+            return false;
+        }
+        let Some(current) = self.services.get(service) else { return false };
+
+        // Each container with data keeps a host name, also if that data has no home. But so does one that had data.
+        let spec = &current.service.spec;
+        let mut written = spec.workload.mounts().iter().filter(|mount| !mount.read_only && !is_engine_socket(mount));
+        let has_storage = !self.ties(service, spec).is_empty()
+            || written.any(|mount| !matches!(mount.source, MountSource::Memory { .. }));
+        alloc.host_name.is_some() && has_storage
+    }
+
+    /// True if such an allocation has not passed its check yet, so that it may still be migrating its data.
+    pub(crate) fn may_be_migrating(&self, alloc: &Allocation) -> bool {
+        (!alloc.ready_once || alloc.awaits_image_check) && self.may_roll_back_on_data(alloc)
+    }
+
+    /// True if a rollback for the failure of a replica could interrupt another replica or a job in a migration.
+    pub(crate) fn has_other_migration(&self, failed: &ReplicaKey) -> bool {
+        let list_running = |service| {
+            self.of_service(service).filter_map(|(node, _, alloc)| {
+                let is_running = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+                (is_running && self.is_up(node)).then_some(alloc)
+            })
+        };
+        let jobs = self.list_awaited_jobs(&failed.service);
+        list_running(&failed.service).any(|alloc| alloc.replica != *failed && self.may_be_migrating(alloc))
+            || jobs.iter().flat_map(list_running).next().is_some()
     }
 
     /// The jobs for which a service waits, directly or through later jobs.

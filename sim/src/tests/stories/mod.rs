@@ -36,6 +36,7 @@ mod drains;
 mod jobs;
 mod majority;
 mod membership;
+mod migrations;
 mod old_releases;
 #[cfg(debug_assertions)]
 mod poison;

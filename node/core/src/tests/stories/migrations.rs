@@ -1,7 +1,8 @@
 //! Jobs for whose completion a service waits: they get one try, and the old version stops before them.
 
 use dunlin_gossip::model::{
-    AllocId, Dependency, Image, Job, Mode, RestartCondition, Service, ServiceName, StartCondition, Workload,
+    AllocId, Constraint, ConstraintOp, Dependency, Image, Job, Mode, RestartCondition, Service, ServiceName,
+    StartCondition, Workload,
 };
 use dunlin_gossip::time::Duration;
 
@@ -191,6 +192,36 @@ fn old_version_does_not_return_after_its_migration() {
     deploy(&mut cluster, 0, "2");
     finish_migration(&mut cluster);
     assert_eq!(count_starts(&cluster, "web", "1"), before);
+}
+
+#[test]
+fn old_version_does_not_start_on_a_host_that_has_missed_the_migration() {
+    let deploy_apart = |cluster: &mut Cluster, version| {
+        let mut services = make_stack(version);
+        for ((_, service), zone) in services.iter_mut().zip(["z0", "z1"]) {
+            let attribute = "node.labels.zone".to_string();
+            service.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value: zone.to_string() });
+        }
+        written(&cluster.deploy(0, &services));
+    };
+    for has_succeeded in [false, true] {
+        let mut cluster = with_engines(3);
+        deploy_apart(&mut cluster, "1");
+        finish_migration(&mut cluster);
+        cluster.kill(1);
+        cluster.run(LONG);
+        deploy_apart(&mut cluster, "2");
+        let (n, alloc) = await_migration(&mut cluster);
+        if has_succeeded {
+            cluster.exit(n, alloc, Exit::Code(0));
+        }
+
+        let before = count_starts(&cluster, "web", "1");
+        cluster.hosts[1].pulling = true;
+        cluster.boot(1);
+        cluster.run(LONG);
+        assert_eq!(count_starts(&cluster, "web", "1"), before);
+    }
 }
 
 #[test]

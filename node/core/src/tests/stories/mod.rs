@@ -45,6 +45,7 @@ mod rebalancing;
 mod removal;
 mod replacing;
 mod restarts;
+mod rollback_policy;
 mod rollbacks;
 mod rollouts;
 mod secrets;
