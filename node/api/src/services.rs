@@ -111,10 +111,14 @@ pub struct DeployBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
-    /// The pull policy of each service that has one. By default, every deploy queries the registry.
+    /// The pull policy of each service that has one. By default, a service keeps the image that it runs.
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
+    /// The services for which the user has asked for a pull. The deploy fails if their registry does not answer.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub required_pulls: BTreeSet<ServiceName>,
     /// The services whose stored image was not built for this deploy. They keep the build that they run, if any.
     #[serde(default)]
     #[schemars(with = "Vec<String>")]

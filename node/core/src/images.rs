@@ -234,7 +234,7 @@ impl Pinning {
     }
 
     /// Refuses a deploy with the policy `always` if the registry has answered, and has refused the image. The deploy
-    /// would otherwise succeed with the old one. A registry that does not answer stops no deploy.
+    /// would otherwise succeed with the old one.
     ///
     /// # Errors
     /// The registry rejects the login, or no longer gives out a tag that the stack runs.
@@ -252,6 +252,34 @@ impl Pinning {
             {
                 return Err(RegistryRejection::PullRefused { image: image.tagged(), error: reason.clone() });
             }
+        }
+        Ok(())
+    }
+
+    /// Refuses a deploy if the user has asked for a pull, and the registry does not answer. The `pull_policy` of a file
+    /// is no such request, so that an outage blocks no other change.
+    ///
+    /// # Errors
+    /// A service of `required` would keep an image that may be outdated. One that runs an upload may have no registry.
+    pub fn check_answers(
+        &self,
+        services: &BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+        required: &BTreeSet<ServiceName>,
+        answers: &BTreeMap<Lookup, Resolved>,
+    ) -> Result<(), RegistryRejection> {
+        for (name, service) in services.iter().filter(|(name, _)| required.contains(*name)) {
+            let written = unpinned(&service.spec).filter(|written| self.running_upload(name, written).is_none());
+            let Some(lookup) = written.and_then(|it| self.lookup(name, Reference::parse(it), policies.get(name)))
+            else {
+                continue;
+            };
+            let error = match answers.get(&lookup) {
+                Some(Resolved::Digest(_) | Resolved::Built | Resolved::Failed { is_absent: true, .. }) => continue,
+                Some(Resolved::Failed { reason, .. }) => reason.clone(),
+                None => "no answer in time".to_string(),
+            };
+            return Err(RegistryRejection::PullFailed { image: lookup.image, error });
         }
         Ok(())
     }

@@ -72,13 +72,14 @@ fn moved_tag_replaces_replicas_only_when_a_pull_is_asked_for() {
         format!("services: {{app: {{image: '{}', command: sleep 1000, stop_signal: KILL}}}}", registry.repository);
     let project = TempDir::new().expect("a folder");
     let write = |compose: &str| std::fs::write(project.path().join("compose.yaml"), format!("name: shop\n{compose}"));
-    let run = |words: &str| {
+    let run_to = |code: i32, words: &str| {
         let mut command = node.dunlin(&words.split(' ').collect::<Vec<_>>());
         let output = command.current_dir(project.path()).env("XDG_CONFIG_HOME", project.path()).output().expect(words);
         let printed = text(&output.stdout) + &text(&output.stderr);
-        assert!(output.status.success(), "{words}: {printed}");
+        assert_eq!(output.status.code(), Some(code), "{words}: {printed}");
         printed
     };
+    let run = |words: &str| run_to(0, words);
     let runs = |version: &str| {
         until("the version to run", TIMEOUT, || {
             let printed = text(&node.run(&["exec", "shop/app", "--", "sh", "-c", "echo $VERSION"]).stdout);
@@ -117,8 +118,13 @@ fn moved_tag_replaces_replicas_only_when_a_pull_is_asked_for() {
     run("up -d");
     assert_eq!(service()["revision"], revision, "a pull counts once");
 
+    run("compose pull");
     registry.stop();
-    assert!(run("deploy --pull always").contains("the digest of the last deploy stays"));
+    // The second deploy shows that the first has not used the pull up.
+    for words in ["up -d", "deploy", "deploy --pull always"] {
+        assert!(run_to(1, words).contains("cannot pull"), "{words}");
+    }
+    run("deploy --pull missing");
     assert_eq!(service()["revision"], revision);
     run("rollback shop/app");
     runs("1");

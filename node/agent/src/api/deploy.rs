@@ -63,11 +63,22 @@ pub(super) async fn plan_project(
     moving_in: Option<MoveIn>,
 ) -> Result<Planned, Rejection> {
     confine(context, by, &mut body).await?;
-    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, externals, mut options, .. } = body;
+    let DeployBody {
+        stack,
+        mut services,
+        paths,
+        policies,
+        pulls,
+        required_pulls,
+        reused_builds,
+        externals,
+        mut options,
+        ..
+    } = body;
     let stack = deployable_stack(&stack)?;
     let matched = secrets::insert_values(context, by, &stack, externals, &mut services).await?;
     let digests::Pinned { mut warnings, kept, followers } =
-        digests::pin(context, by, &stack, &mut services, &pulls, &reused_builds).await?;
+        digests::pin(context, by, &stack, &mut services, &pulls, &required_pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
     let (mut decided, unnamed) = decide(context, by, &stack, services, paths, &options, moving_in.is_some()).await?;
     digests::keep_found_images(context, &stack, &mut decided, followers).await?;
@@ -218,12 +229,13 @@ async fn prepare(
         Some(only) => take_others(context, &stack, &mut body, only).await?,
         None => BTreeMap::new(),
     };
-    let DeployBody { services, paths, policies, pulls, reused_builds, externals, options, .. } = &mut body;
+    let DeployBody { services, paths, policies, pulls, required_pulls, reused_builds, externals, options, .. } =
+        &mut body;
     options.externals = Some(externals.clone());
     let mut matched = secrets::insert_values(context, by, &stack, take(externals), services).await?;
     Rejection::check(take(&mut matched.missing).into_iter().map(|key| SecretRejection::NoSuchSecret { key }))?;
     let digests::Pinned { mut warnings, kept, followers } =
-        digests::pin(context, by, &stack, services, pulls, reused_builds).await?;
+        digests::pin(context, by, &stack, services, pulls, required_pulls, reused_builds).await?;
     warnings.extend(survey_engines(context, services).await?);
     services.extend(others);
     let (mut decided, mut unnamed) = decide(context, by, &stack, take(services), take(paths), options, false).await?;

@@ -45,6 +45,7 @@ pub(super) async fn pin(
     stack: &StackName,
     services: &mut BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, PullPolicy>,
+    required: &BTreeSet<ServiceName>,
     reused: &BTreeSet<ServiceName>,
 ) -> Result<Pinned, Rejection> {
     let mut uploads = BTreeMap::new();
@@ -69,6 +70,7 @@ pub(super) async fn pin(
     let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
     let answers = answers.into_iter().flatten().collect();
     pinning.check_refusals(services, policies, &answers)?;
+    pinning.check_answers(services, policies, required, &answers)?;
     warnings.extend(pinning.apply(services, policies, &answers));
     if user.is_none() {
         kept.extend(pinning.list_unreplaced_uploads(services, policies));

@@ -37,6 +37,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let mut body = build_body(stack.clone(), project, &args.source, client, Some(client))?;
     body.waves = body.waves.filter(|_| !args.activate);
     body.reused_builds = reused_builds;
+    body.required_pulls.extend(pulled.iter().cloned());
     body.ack = write::ack(&args.durability)?;
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
@@ -153,6 +154,7 @@ pub(super) fn build_body(
             protect,
             ..DeployOptions::default()
         },
+        required_pulls: pulls::list_required(&project.services, source.pull),
         services: project.services,
         waves: project.waves,
         policies: project.policies,

@@ -29,8 +29,9 @@ pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     // Without an answer the warnings stay, and the plan's own request reports the error.
     let _unreachable = super::secret::find_in_cluster(&client.at_least(args.listing.at_least), &mut project);
     deploy::retain_new_unquoted(client, &stack, &mut project);
-    super::pulls::Marks::find(client, &stack)?.apply(&mut project);
-    let body = deploy::build_body(stack, project, &args.source, client, None)?;
+    let pulled = super::pulls::Marks::find(client, &stack)?.apply(&mut project);
+    let mut body = deploy::build_body(stack, project, &args.source, client, None)?;
+    body.required_pulls.extend(pulled);
     let answer = client.at_least(args.listing.at_least).send(PlanDeploy.untyped(), &body, TIMEOUT)?;
     show(&answer, &args.listing, |planned: Planned| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

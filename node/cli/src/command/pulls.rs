@@ -4,14 +4,14 @@
 //! `pull` leaves an empty file `pulled/STACK/CLUSTER/SERVICE` in this user's settings, until a deploy has updated that
 //! service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
 use dunlin_api::{Endpoint as _, GetStatus, PullPolicy};
 use dunlin_atomic_file::ignore_missing;
 use dunlin_compose::Project;
-use dunlin_gossip::model::{ServiceName, StackName};
+use dunlin_gossip::model::{Service, ServiceName, StackName};
 
 use crate::args::compose::PullWhen;
 use crate::client::Client;
@@ -93,4 +93,15 @@ pub(super) fn apply_flag(project: &mut Project, when: Option<PullWhen>) {
         None => return,
     };
     project.pulls.extend(project.services.keys().map(|name| (name.clone(), policy)));
+}
+
+/// The services whose deploy has to fail if `--pull` gets no answer from their registry.
+pub(super) fn list_required(
+    services: &BTreeMap<ServiceName, Service>,
+    when: Option<PullWhen>,
+) -> BTreeSet<ServiceName> {
+    match when {
+        Some(PullWhen::Always) => services.keys().cloned().collect(),
+        Some(PullWhen::Missing) | None => BTreeSet::new(),
+    }
 }

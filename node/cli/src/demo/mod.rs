@@ -181,6 +181,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         stack: "shop".to_owned(),
         services: project.services,
         pulls: project.pulls,
+        required_pulls: BTreeSet::new(),
         reused_builds: BTreeSet::new(),
         externals: Vec::new(),
         policies: project.policies,

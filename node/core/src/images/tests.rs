@@ -177,6 +177,25 @@ fn policy_always_fails_only_if_the_registry_refuses() {
 }
 
 #[test]
+fn pull_that_the_user_asks_for_fails_without_an_answer() {
+    let fails = |image, is_required: bool, answer: Option<Resolved>| {
+        let pinning = running(Some(image));
+        let services = BTreeMap::from([(name("web"), service("web:1"))]);
+        let policies = BTreeMap::from([(name("web"), PullPolicy::Always)]);
+        let required = is_required.then(|| name("web")).into_iter().collect();
+        let answers = pinning.lookups(&services, &policies).into_iter().zip(answer).collect();
+        pinning.check_answers(&services, &policies, &required, &answers).is_err()
+    };
+    let failed = |is_absent| Some(Resolved::Failed { reason: String::new(), is_absent, is_login_rejected: false });
+    assert!(fails("web:1@sha256:01", true, None));
+    assert!(fails("web:1@sha256:01", true, failed(false)));
+    assert!(!fails("web:1@sha256:01", true, answer("sha256:02")));
+    assert!(!fails("web:1@sha256:01", false, None), "only the file has the policy");
+    assert!(!fails("web:1", true, failed(true)), "no registry ever had the image");
+    assert!(!fails("dunlin.invalid/web:1@sha256:01", true, None), "it runs an upload");
+}
+
+#[test]
 fn written_digest_and_policy_never_are_not_looked_up() {
     let mut never = service("web:1");
     if let Workload::Docker(image) = &mut never.spec.workload {

@@ -29,7 +29,12 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
     let keys: Vec<String> = selection.chosen.iter().map(|name| stack.key(name)).collect();
     let mut before = stack.fetch_services()?;
     before.retain(|row| keys.contains(&row.service));
-    let source = StackSource { replace: args.replace, switch_data: args.switch_data.clone(), ..StackSource::default() };
+    let source = StackSource {
+        pull: args.pull,
+        replace: args.replace,
+        switch_data: args.switch_data.clone(),
+        ..StackSource::default()
+    };
     let written = if args.no_recreate {
         let written = start_or_deploy(stack, selection, &before, args.builds, &source)?;
         scale(stack, &args.scale)?.unwrap_or(written)
@@ -149,7 +154,8 @@ fn deploy(
     let marks = Marks::find(stack.client, &stack.name)?;
     let pulled = marks.apply(&mut selection.project);
     let only = selection.chosen.clone();
-    let body = DeployServicesBody { only, project: stack.prepare(selection, flags, source)? };
+    let mut body = DeployServicesBody { only, project: stack.prepare(selection, flags, source)? };
+    body.project.required_pulls.extend(pulled.iter().cloned());
     let written = stack.client.send(DeployServices, &body, WRITE_TIMEOUT)?;
     marks.clear(pulled.intersection(&body.only));
     confirm(written)

@@ -30,6 +30,12 @@ rejections! {
                 error("cannot pull {image}: {error}")
                 remedy("run dunlin registry login, or check the name; nothing was changed"),
         }
+        /// The registry does not answer a pull that the user has asked for.
+        "pull-failed" (Unavailable) {
+            PullFailed { image: String, error: String } =>
+                error("cannot pull {image}: {error}")
+                remedy("try again, or keep the images that run with --pull missing; nothing was changed"),
+        }
         /// The node has no container engine to check a login with.
         "login-needs-engine" (Unavailable) {
             NoEngine =>
