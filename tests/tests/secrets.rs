@@ -198,3 +198,35 @@ fn rollback_names_its_changes_and_keeps_a_replaced_secret() {
     release(&ann, node, 3, "[]");
     assert!(ann.run(node, 0, "rollback shop/db").1.contains("warning: shop/db mounts the secret db again"));
 }
+
+#[test]
+fn deploy_after_a_rollback_that_keeps_a_secret_restarts_no_dependent() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    let ann = Laptop::new();
+    let deploy = |version: u32| {
+        let keys = format!("image: 'i:{version}', pull_policy: never, deploy: {{replicas: 0}}");
+        let after = |name: &str| format!("depends_on: {{{name}: {{condition: service_started, restart: true}}}}");
+        let compose = format!(
+            "name: shop
+services: {{db: {{{keys}, secrets: [db]}}, api: {{{keys}, {}}}, web: {{{keys}, {}}}}}
+secrets: {{db: {{external: true}}}}",
+            after("db"),
+            after("api")
+        );
+        std::fs::write(ann.0.path().join("compose.yaml"), compose).expect("a file");
+        ann.run(node, 0, "deploy");
+    };
+    let read_revisions = || -> Vec<_> {
+        ann.json(node, "services").as_array().expect("rows").iter().map(|row| row["revision"].clone()).collect()
+    };
+    ann.run(node, 0, "secret create --cluster db old");
+    deploy(1);
+    ann.run(node, 0, "secret create --cluster --replace db new");
+    deploy(2);
+
+    ann.run(node, 0, "rollback shop");
+    let rolled_back = read_revisions();
+    deploy(1);
+    assert_eq!(read_revisions(), rolled_back);
+}

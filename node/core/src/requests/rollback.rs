@@ -196,6 +196,15 @@ pub(super) fn list_targets(view: &View, asked: &StackRollback) -> Result<Vec<Ser
     Ok(targets)
 }
 
+/// The target of each service, with the specification that it gets.
+fn plan_reversals(cluster: Snapshot<'_>, asked: &StackRollback) -> Result<Vec<(ServiceTarget, Reversal)>, Rejection> {
+    let targets = list_targets(cluster.view, asked)?;
+    let mut reversals: Vec<Reversal> =
+        targets.iter().map(|it| Reversal::new(cluster, &it.key, it.revision, &it.service.spec)).collect();
+    Reversal::follow_dependencies(cluster, &mut reversals);
+    Ok(targets.into_iter().zip(reversals).collect())
+}
+
 /// The effects of a rollback, for the operator who has to agree to them.
 #[derive(Debug, Default)]
 pub struct Preview {
@@ -220,12 +229,12 @@ pub fn preview(node: &Node, asked: &StackRollback) -> Result<Preview, Rejection>
     let StackRollback { stack, sources, .. } = asked;
     let mut preview = Preview::default();
     let present = list_services(view, stack);
-    for target in list_targets(view, asked)?.iter().filter(|target| present.contains_key(&target.key.service)) {
+    let planned = plan_reversals(node.snapshot(), asked)?;
+    for (target, reversal) in planned.into_iter().filter(|(target, _)| present.contains_key(&target.key.service)) {
         if target.is_stopped {
             preview.stopped.push(target.key.to_string());
             continue;
         }
-        let reversal = Reversal::new(node.snapshot(), &target.key, target.revision, &target.service.spec);
         if view.stop_of(&target.key).is_some()
             || view.last_written(&target.key).is_some_and(|(revision, _)| !reversal.leads_to(revision))
         {
@@ -319,10 +328,9 @@ fn revert_services(cluster: Snapshot<'_>, asked: &StackRollback, wall: Wall) -> 
     let stamp = cluster.stamp(wall);
     let mut manifest = cluster.manifest(&asked.stack);
     let mut batch = Batch::new();
-    for ServiceTarget { key, service, revision, is_stopped } in list_targets(cluster.view, asked)? {
+    for (ServiceTarget { key, service, is_stopped, .. }, reversal) in plan_reversals(cluster, asked)? {
         let latest = editor.latest_service(&key).zip(stops::mode_without_stop(cluster, &key));
         let Some(((latest, held), mode)) = latest else { continue };
-        let reversal = Reversal::new(cluster, &key, revision, &service.spec);
         let revision = reversal.revision;
         let is_unchanged = reversal.leads_to(latest);
         let was_stopped = cluster.view.stop_of(&key).is_some();

@@ -10,13 +10,14 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{
-    ContainerFile, ContainerOption, Mode, Provenance, RevisionId, Service, ServiceKey, ServiceSpec, Workload,
+    ContainerFile, ContainerOption, Mode, Provenance, RevisionId, Service, ServiceKey, ServiceName, ServiceSpec,
+    Workload,
 };
 use dunlin_gossip::wire::{RecordId, codec};
 
 use super::editor::RolloutEditor;
 use crate::contract::{Rejection, ServiceRejection};
-use crate::revisions::without_restarts;
+use crate::revisions::{renew_dependents, without_restarts};
 use crate::snapshot::{Batch, Snapshot};
 
 /// The return of one service to an earlier revision.
@@ -92,6 +93,38 @@ impl Reversal {
             reversal.is_edited = false;
         }
         reversal
+    }
+
+    /// Corrects the services of one stack that go back together. A dependency with `restart: true` names the earlier
+    /// revision of a service. If that service keeps a secret, the next deploy would name another, and restart them.
+    pub(crate) fn follow_dependencies(cluster: Snapshot<'_>, all: &mut [Self]) {
+        let mut affected: BTreeMap<ServiceName, Service> = BTreeMap::new();
+        while let Some(next) =
+            all.iter().find(|it| !affected.contains_key(&it.key.service) && it.is_affected(&affected))
+        {
+            // A deploy computes the revisions of dependencies without the times of restarts.
+            let spec = ServiceSpec { restarted_ms: 0, ..next.spec.clone() };
+            affected.insert(next.key.service.clone(), Service { mode: Mode::Replicated(1), spec });
+        }
+        renew_dependents(&mut affected);
+
+        for reversal in all {
+            let current = cluster.view.services().get(&reversal.key);
+            let stays = current.is_some_and(|current| reversal.leads_to(current.revision));
+            if let Some(Service { spec, .. }) = affected.remove(&reversal.key.service)
+                && !stays
+                && spec.depends_on != reversal.spec.depends_on
+            {
+                reversal.spec.depends_on = spec.depends_on;
+                reversal.is_edited = true;
+            }
+        }
+    }
+
+    /// True if the service keeps a secret, or restarts with one of these services.
+    fn is_affected(&self, by: &BTreeMap<ServiceName, Service>) -> bool {
+        let mut dependencies = self.spec.depends_on.iter();
+        !self.kept.is_empty() || dependencies.any(|it| it.revision.is_some() && by.contains_key(&it.service))
     }
 
     /// True if the service gets exactly this revision.
