@@ -50,7 +50,10 @@ impl Known {
             Field::ServiceName => name(),
             Field::ServiceId => Some(format!("{:016x}", hash64(name()?.as_bytes()))),
             Field::ServiceLabel(STACK_LABEL) => self.stack.clone(),
-            Field::ServiceLabel(label) => Some(self.labels.get(label).cloned().unwrap_or_default()),
+            // The node reads the text again, and must not take braces in a label for an action.
+            Field::ServiceLabel(label) => {
+                Some(self.labels.get(label).map(|text| text.replace("{{", r#"{{"{{"}}"#)).unwrap_or_default())
+            }
             _ => None,
         }
     }

@@ -53,6 +53,13 @@ fn fields_of_the_service_are_filled_in_and_the_others_are_left_to_the_node() {
 }
 
 #[test]
+fn braces_in_a_label_are_escaped_for_the_node() {
+    let spec = spec_of("labels: {a: '{{ .Name }}'}\nenvironment: {A: '{{.Service.Labels.a}}-{{.Task.Slot}}'}", "");
+    assert_eq!(spec.environment["A"], r#"{{"{{"}} .Name }}-{{.Task.Slot}}"#);
+    assert!(is_on(&spec));
+}
+
+#[test]
 fn host_name_is_an_alias_of_the_service_only_if_all_replicas_have_it() {
     assert_eq!(spec_of("hostname: '{{.Service.Name}}'", ""), spec_of("hostname: shop_s", ""));
     assert_eq!(spec_of("hostname: 'mq-{{.Task.Slot}}'", "").networks.attachments, []);
