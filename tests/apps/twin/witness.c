@@ -1,6 +1,7 @@
 // Reports all that a careless program would trip over, as lines of `aspect: value` on descriptor 3.
 //
 //   witness SECONDS     the time that it needs to save its state after SIGTERM
+//   witness             only reports its environment, and exits
 //
 // It writes rows to /busy, and only reads /idle. All threads block all signals, so no signal interrupts a call.
 #define _GNU_SOURCE
@@ -166,7 +167,7 @@ static void report_environment(void) {
     report("variable %.*s: %s", name_length, *variable, *variable + name_length + 1);
   }
 
-  const char *keys[] = {"Pid", "Uid", "Gid", "Groups", "Umask", "Cap", "NoNewPrivs", "Seccomp:", "Cpus_allowed", NULL};
+  const char *keys[] = {"Uid", "Gid", "Groups", "Umask", "Cap", "NoNewPrivs", "Seccomp:", "Cpus_allowed", NULL};
   for (const char **key = keys; *key; key++) report_lines("/proc/self/status", *key);
   report_lines("/proc/self/limits", "Max");
   report_lines("/proc/self/oom_score_adj", "");
@@ -241,10 +242,11 @@ int main(int count, char **arguments) {
   sigset_t signals;
   sigfillset(&signals);
   sigprocmask(SIG_BLOCK, &signals, NULL);
-  require(count == 2);
+  report_environment();
+  if (count == 1) return 0;
   stop_seconds = atoi(arguments[1]);
 
-  report_environment();
+  report_lines("/proc/self/status", "Pid");
   require(nftw("/busy", report_entry, 8, FTW_PHYS) == 0 && nftw("/idle", report_entry, 8, FTW_PHYS) == 0);
   report_lines("/busy/state", "");
   report("container: %s", access("/used", F_OK) == 0 ? "used" : "new");

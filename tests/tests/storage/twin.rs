@@ -1,11 +1,13 @@
 //! The twin: one Compose project runs under Docker Compose on a plain host and under dunlin, through the same events.
 //! Its services report what they see and keep. A difference fails the test, unless [`allowed`] lists it.
 //!
-//! A new service is a constant in [`project`] and a file in `tests/apps/twin`. A new event goes into [`events`].
+//! The services of this file's tests write rows, and those of [`probes`] do what the test orders. A new part of a
+//! project is a constant in [`project`] and a file in `tests/apps/twin`. A new event goes into [`events`].
 
 mod allowed;
 mod events;
 mod figures;
+mod probes;
 mod project;
 mod reports;
 mod side;
@@ -16,7 +18,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
-use dunlin_tests::site::{Init, can_run_systemd};
+use dunlin_tests::site::Init;
 use dunlin_tests::wait::until;
 
 use self::events::Event;
@@ -24,10 +26,10 @@ use self::project::{MARIADB, POSTGRES, Project, SQLITE, SQLITE_FILE, WITNESS};
 use self::side::{Runner, Side};
 
 const SHORT: Project =
-    Project { services: &[WITNESS, SQLITE, SQLITE_FILE], stop_seconds: 1, load_time: Duration::from_secs(4) };
+    Project { parts: &[WITNESS, SQLITE, SQLITE_FILE], stop_seconds: 1, load_time: Duration::from_secs(4) };
 /// The witness needs longer to stop than a lease lasts, and than Docker waits by default.
 const WHOLE: Project = Project {
-    services: &[WITNESS, SQLITE, SQLITE_FILE, POSTGRES, MARIADB],
+    parts: &[WITNESS, SQLITE, SQLITE_FILE, POSTGRES, MARIADB],
     stop_seconds: 15,
     load_time: Duration::from_secs(20),
 };
@@ -42,8 +44,10 @@ struct Difference {
     only_dunlin: Vec<String>,
     /// All that `dunlin deploy` has printed, for a difference that is allowed only after a warning.
     deploy_output: String,
-    /// True if the home cannot throttle containers, and `volume ls` says that it has frozen them for that reason.
+    /// True under load if the home cannot throttle containers, and `volume ls` says that it has frozen them instead.
     has_announced_freeze: bool,
+    /// True if dunlin has started the service on another host than before.
+    has_moved: bool,
 }
 
 impl fmt::Display for Difference {
@@ -55,9 +59,10 @@ impl fmt::Display for Difference {
 
 /// Compares what both sides have reported since the last call.
 fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Difference> {
+    let moved = dunlin.reports.list_moved_services();
     let under_compose = compose.reports.take_observations();
     let under_dunlin = dunlin.reports.take_observations();
-    let has_announced_freeze = dunlin.has_announced_freeze();
+    let has_announced_freeze = event == Event::Load && dunlin.has_announced_freeze();
 
     let nothing = BTreeSet::new();
     let mut differences = Vec::new();
@@ -66,6 +71,7 @@ fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Differen
         let seen = under_dunlin.get(key).unwrap_or(&nothing);
         if expected != seen {
             let (service, aspect) = key.clone();
+            let has_moved = moved.contains(&service);
             differences.push(Difference {
                 runner: dunlin.runner,
                 event,
@@ -75,6 +81,7 @@ fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Differen
                 only_dunlin: seen.difference(expected).cloned().collect(),
                 deploy_output: dunlin.deploy_output.clone(),
                 has_announced_freeze,
+                has_moved,
             });
         }
     }
@@ -89,26 +96,50 @@ fn run_both<T: Send>(first: impl FnOnce() -> T + Send, second: impl FnOnce() -> 
     })
 }
 
-/// Takes both sides through each event at the same time, so that the test machine's own hiccups hit both.
-fn compare_with_compose(project: Project, runner: Runner, init: Init, events: &[Event]) {
-    let began = Instant::now();
-    let (mut compose, mut dunlin) =
-        run_both(|| Side::start(project, Runner::Compose, init), || Side::start(project, runner, init));
+/// Both sides, and the differences between them that are not allowed.
+struct Twin {
+    compose: Side,
+    dunlin: Side,
+    began: Instant,
+    faults: Vec<String>,
+}
 
-    let mut faults = Vec::new();
-    for &event in events {
-        println!("{:.0?}: {event:?}", began.elapsed());
-        run_both(|| event.apply(&mut compose), || event.apply(&mut dunlin));
-        for difference in take_differences(event, &compose, &dunlin) {
+impl Twin {
+    fn start(project: Project, runner: Runner, init: Init) -> Self {
+        let began = Instant::now();
+        let (compose, dunlin) =
+            run_both(|| Side::start(project, Runner::Compose, init), || Side::start(project, runner, init));
+        Self { compose, dunlin, began, faults: Vec::new() }
+    }
+
+    /// Takes both sides through an event at the same time, so that the test machine's own hiccups hit both.
+    fn compare(&mut self, event: Event, go_through: impl Fn(&mut Side) + Sync) {
+        println!("{:.0?}: {event:?}", self.began.elapsed());
+        let Self { compose, dunlin, .. } = self;
+        run_both(|| go_through(compose), || go_through(dunlin));
+        for difference in take_differences(event, compose, dunlin) {
             if let Some(reason) = allowed::find_reason(&difference) {
                 println!("  allowed: {difference}: {reason}");
             } else {
                 println!("  FAULT: {difference}");
-                faults.push(difference.to_string());
+                self.faults.push(difference.to_string());
             }
         }
     }
-    assert!(faults.is_empty(), "the application fares differently:\n{}", faults.join("\n"));
+
+    fn assert_no_faults(self) {
+        println!("{:.0?}: done", self.began.elapsed());
+        assert!(self.faults.is_empty(), "the application fares differently:\n{}", self.faults.join("\n"));
+    }
+}
+
+/// Compares a project whose services write rows.
+fn compare_with_compose(project: Project, runner: Runner, init: Init, events: &[Event]) {
+    let mut twin = Twin::start(project, runner, init);
+    for &event in events {
+        twin.compare(event, |side| event.apply(side));
+    }
+    twin.assert_no_faults();
 }
 
 #[test]
@@ -131,8 +162,8 @@ fn small_project_with_a_standby_fares_as_under_compose() {
 #[ignore = "takes minutes, and needs the images of `.ci/debian-apps`"]
 fn whole_project_with_a_standby_fares_as_under_compose() {
     let test = "whole_project_with_a_standby_fares_as_under_compose";
-    if can_run_systemd(test) && WHOLE.can_run(test) {
-        compare_with_compose(WHOLE, Runner::Standby, Init::Systemd, Event::ALL);
+    if WHOLE.can_run_with_systemd(test) {
+        compare_with_compose(WHOLE, Runner::Standby, Init::Systemd, Event::OF_WRITERS);
     }
 }
 
@@ -140,8 +171,8 @@ fn whole_project_with_a_standby_fares_as_under_compose() {
 #[ignore = "takes minutes, and needs the images of `.ci/debian-apps`"]
 fn whole_project_with_failover_fares_as_under_compose() {
     let test = "whole_project_with_failover_fares_as_under_compose";
-    if can_run_systemd(test) && WHOLE.can_run(test) {
-        compare_with_compose(WHOLE, Runner::Failover, Init::Systemd, Event::ALL);
+    if WHOLE.can_run_with_systemd(test) {
+        compare_with_compose(WHOLE, Runner::Failover, Init::Systemd, Event::OF_WRITERS);
     }
 }
 
@@ -149,7 +180,7 @@ fn whole_project_with_failover_fares_as_under_compose() {
 #[test]
 #[ignore = "nightly: tests the twin, not dunlin"]
 fn witness_reports_each_harm_that_is_done_to_it() {
-    let project = Project { services: &[WITNESS], ..SHORT };
+    let project = Project { parts: &[WITNESS], ..SHORT };
     if !project.can_run("witness_reports_each_harm_that_is_done_to_it") {
         return;
     }
@@ -167,6 +198,7 @@ fn witness_reports_each_harm_that_is_done_to_it() {
         ("chmod 755 twin/idle", "foreign change of /idle/", "attributes"),
         ("echo >>twin/busy/table", "foreign change of /busy/table", "content"),
         ("docker restart $id", "/busy/state", "stopped"),
+        ("docker restart $id", "container", "used"),
         ("docker restart -t 0 $id", "/busy/state", "running"),
         ("docker stop $id; rm twin/busy/rows; docker start $id", "rows", reports::LOST_OLDER),
     ] {

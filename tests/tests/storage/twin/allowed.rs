@@ -18,13 +18,23 @@ struct Allowed {
 
 const ALLOWED: &[Allowed] = &[
     Allowed {
-        manual: "Every restart creates a new container",
-        reason: "a replica starts in the same way on each host",
-        covers: |difference| difference.aspect == "container" && difference.only_dunlin == ["new"],
+        manual: "Files outside of volumes stay on their host.",
+        reason: "only volumes and mounted paths have a copy",
+        covers: |difference| {
+            difference.has_moved && difference.aspect == "container" && difference.only_dunlin == ["new"]
+        },
     },
     Allowed {
-        manual: "A container has more variables",
-        reason: "a replica learns from them where it runs",
+        manual: "Files outside of volumes stay on their host.",
+        reason: "SQLite's journal is such a file, and the deploy has warned of that",
+        covers: |difference| {
+            let is_loss = difference.service == SQLITE_FILE.name && difference.aspect == "rows";
+            is_loss && is_takeover(difference) && difference.deploy_output.contains("SQLite's journal")
+        },
+    },
+    Allowed {
+        manual: "A container can learn where it runs",
+        reason: "replicas on several hosts have to tell each other apart",
         covers: |difference| {
             let name = difference.aspect.strip_prefix("variable ").unwrap_or_default();
             name.starts_with("DUNLIN_") && difference.only_compose.is_empty()
@@ -44,18 +54,14 @@ const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        manual: "A copy can throttle busy containers",
+        manual: "A copy can hold up a busy container.",
         reason: "a copy needs a moment without writes, and a quota interrupts no call",
         covers: |difference| difference.aspect == "other CPU quota" && difference.only_dunlin == ["for a moment"],
     },
     Allowed {
-        manual: "A few copies need a freeze",
+        manual: "A copy can hold up a busy container.",
         reason: "a writer that never pauses would get no copy on a host without CPU limits",
-        covers: |difference| {
-            difference.aspect == "interrupted call"
-                && difference.event == Event::Load
-                && difference.has_announced_freeze
-        },
+        covers: |difference| difference.aspect == "interrupted call" && difference.has_announced_freeze,
     },
     Allowed {
         manual: "A copy marks its volume or folder",
@@ -70,14 +76,6 @@ const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        manual: "SQLite that is mounted as a single file can lose rows on another host",
-        reason: "its journal lies outside of all data, and the deploy has warned of that",
-        covers: |difference| {
-            let is_loss = difference.service == SQLITE_FILE.name && difference.aspect == "rows";
-            is_loss && is_takeover(difference) && difference.deploy_output.contains("SQLite's journal")
-        },
-    },
-    Allowed {
         manual: "A takeover can lack the last writes",
         reason: "the application does not wait for the standby",
         covers: |difference| is_takeover(difference) && difference.only_dunlin == [LOST_LAST],
@@ -87,11 +85,8 @@ const ALLOWED: &[Allowed] = &[
 /// The items of the manual that none of the twin's events brings about. They excuse no difference.
 const NOT_EXERCISED: &[&str] = &[
     "A plain deploy does not find Compose's anonymous volumes",
-    "A service that exits is restarted",
-    "An unhealthy container gets no traffic",
-    "An edit to a mounted file arrives with the next deploy.",
+    "dunlin restarts some containers that Docker leaves alone",
     "Images come from the registry, not from your engine.",
-    "A service with data waits while its home is down",
     "With failover, a shutdown gives a container 40 s to stop",
     "An `external` network that exists in Docker is not joined.",
     "`docker compose VERB` becomes [`dunlin compose VERB`](compose-commands.md).",

@@ -38,7 +38,7 @@ fn watch_lag(side: &Side, is_busy: bool, time: Duration) -> Duration {
 #[test]
 #[ignore = "takes DUNLIN_MINUTES, or else ten, for each of three file systems"]
 fn copies_under_load_interrupt_no_call_on_ext4_xfs_and_btrfs() {
-    let project = Project { services: &[WITNESS, SQLITE], ..SHORT };
+    let project = Project { parts: &[WITNESS, SQLITE], ..SHORT };
     if !project.can_run("copies_under_load_interrupt_no_call_on_ext4_xfs_and_btrfs") {
         return;
     }
@@ -65,7 +65,7 @@ fn copies_under_load_interrupt_no_call_on_ext4_xfs_and_btrfs() {
 #[test]
 #[ignore = "makes DUNLIN_POWER_CUTS, or else 20, and needs the image of `.ci/debian-apps FILE mariadb`"]
 fn mariadb_with_failover_loses_no_row_in_nine_of_ten_power_cuts() {
-    let project = Project { services: &[MARIADB], ..SHORT };
+    let project = Project { parts: &[MARIADB], ..SHORT };
     if !project.can_run("mariadb_with_failover_loses_no_row_in_nine_of_ten_power_cuts") {
         return;
     }

@@ -1,7 +1,8 @@
 //! Collects what the services of one side report.
 //!
 //! Each start of a service connects to the laptop, and sends its name as the first line. So a report survives a power
-//! cut exactly if an answer to a client would. The test sends `busy` or `calm` to set the pace of the writes.
+//! cut exactly if an answer to a client would. The test sends `busy` or `calm` to set the pace of the writes, or a
+//! command to a probe.
 //!
 //! | further line | means |
 //! |---|---|
@@ -102,6 +103,38 @@ impl Reports {
         }
     }
 
+    /// Sends a shell command to a probe's newest run.
+    pub(super) fn order(&self, service: &str, command: &str) {
+        let mut runs = self.runs.lock();
+        find_newest(&mut runs, service).connection.write_all(format!("{command}\n").as_bytes()).unwrap();
+    }
+
+    /// Records what the test has seen of a service from outside.
+    pub(super) fn add(&self, service: &str, aspect: &str, value: &str) {
+        let mut runs = self.runs.lock();
+        find_newest(&mut runs, service).seen.push((aspect.to_owned(), value.to_owned()));
+    }
+
+    /// The values of a service's aspect that the test has not taken yet.
+    pub(super) fn list_values(&self, service: &str, wanted: &str) -> Vec<String> {
+        let runs = self.runs.lock();
+        let seen = runs.iter().filter(|run| run.service == service).flat_map(|run| &run.seen);
+        seen.filter(|(aspect, _)| aspect == wanted).map(|(_, value)| value.clone()).collect()
+    }
+
+    /// The services that have started on another host than before, since the observations were last taken.
+    pub(super) fn list_moved_services(&self) -> BTreeSet<String> {
+        let mut last_hosts = BTreeMap::new();
+        let mut moved = BTreeSet::new();
+        for run in self.runs.lock().iter() {
+            let last_host = last_hosts.insert(run.service.clone(), run.host);
+            if !run.is_start_taken && last_host.is_some_and(|host| host != run.host) {
+                moved.insert(run.service.clone());
+            }
+        }
+        moved
+    }
+
     /// Returns all that was reported since the last call, with the aspects `starts` and `rows`.
     pub(super) fn take_observations(&self) -> Observations {
         let mut runs = self.runs.lock();
@@ -141,6 +174,10 @@ impl Drop for Reports {
             let _may_have_ended = run.connection.shutdown(Shutdown::Both);
         }
     }
+}
+
+fn find_newest<'a>(runs: &'a mut [Run], service: &str) -> &'a mut Run {
+    runs.iter_mut().rfind(|run| run.service == service).unwrap_or_else(|| panic!("{service} has never started"))
 }
 
 fn record_run(connection: TcpStream, host: IpAddr, runs: &Mutex<Vec<Run>>) {
