@@ -42,7 +42,8 @@ impl Ties<'_> {
 
             if self.find_earlier_tie(name).is_none_or(|(earlier, _)| earlier != host) {
                 let stack = &self.rules.deploy.stack;
-                let has_data = list_linked(name, services).iter().any(|(other, it)| self.has_data(other, it));
+                let has_data = self.rules.cluster.nodes.len() > 1
+                    && list_linked(name, services).iter().any(|(other, it)| self.has_data(other, it));
                 let is_elsewhere = host != self.rules.cluster.name(self.rules.cluster.me);
                 notes.push(Note::Tied {
                     service: ServiceKey { stack: stack.clone(), service: name.clone() },
@@ -92,6 +93,12 @@ impl Ties<'_> {
             return false;
         }
 
+        // A host that is silent, or joins later, may have its own. That ends no placement that has worked so far.
+        let nodes = self.rules.cluster.nodes.len();
+        let is_in_doubt = has_kind(Kind::Folder)
+            && (nodes == 1 || self.rules.survey.len() < nodes)
+            && !self.rules.before.own.contains(path);
+
         let owner = PathOwner::of(path);
         // A host without the disk refuses the replica anyway.
         if owner == PathOwner::Service && holders.iter().any(|(_, found)| found.mount_point.is_some()) {
@@ -103,7 +110,8 @@ impl Ties<'_> {
             PathOwner::System | PathOwner::Several => true,
             PathOwner::Unknown => is_written || holders.len() < 2 || !are_equal,
             PathOwner::Service => {
-                !are_equal && self.rules.deploy.paths.get(path).is_some_and(|local| !local.usage.is_beside)
+                (!are_equal || is_in_doubt)
+                    && self.rules.deploy.paths.get(path).is_some_and(|local| !local.usage.is_beside)
             }
         }
     }

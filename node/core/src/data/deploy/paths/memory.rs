@@ -20,6 +20,8 @@ const SHARED_ROOTS: [&str; 5] = ["/dev/shm", "/run", "/run/lock", "/tmp", "/var/
 const HOST_TREES: [&str; 8] = [
     "/proc", "/sys", "/run/dbus", "/run/media", "/run/systemd", "/run/udev", "/run/user", "/tmp/.X11-unix",
 ];
+/// Where some systems, such as Unraid and WSL, have a tmpfs only to hold the mount points of disks.
+const MOUNT_PARENTS: [&str; 6] = ["/media", "/mnt", "/mnt/addons", "/mnt/disks", "/mnt/remotes", "/mnt/wsl"];
 /// The owner and mode of a folder that an engine creates.
 const ENGINE_DEFAULT: FolderOwner = FolderOwner { uid: 0, gid: 0, mode: 0o755 };
 
@@ -32,6 +34,11 @@ fn resolve_run(path: &str) -> &str {
 fn may_be_memory(path: &str) -> bool {
     let is_device = is_within(path, "/dev") && !is_within(path, "/dev/shm");
     !is_device && !SHARED_ROOTS.contains(&path) && !HOST_TREES.iter().any(|tree| is_within(resolve_run(path), tree))
+}
+
+/// True for a path in a tree that exists for temporary files.
+fn is_temporary(path: &str) -> bool {
+    SHARED_ROOTS.iter().any(|root| is_within(path, root))
 }
 
 /// True if a specification creates the volume of this name in memory.
@@ -76,21 +83,33 @@ impl Rules<'_> {
         let holds_project = |folder: &MemoryFolder| {
             is_beside || self.deploy.folder.as_ref().is_some_and(|project| is_within(project, &folder.mount_point))
         };
-        Some(answer.filter(|folder| folder.mount_point == path || !holds_project(folder)))
+        // A disk that is not mounted leaves its path on the file system above.
+        let known = self.before.facts.get(path).and_then(|facts| facts.mount_point.as_ref());
+        let has_data = self.cluster.homes.get(&VolumeName(path.to_string())).is_some_and(|home| !home.vacant);
+        let may_lack_disk = |folder: &MemoryFolder| {
+            MOUNT_PARENTS.contains(&folder.mount_point.as_str())
+                || known.is_some_and(|known| *known != folder.mount_point)
+                || (has_data && !is_temporary(path))
+        };
+        Some(answer.filter(|folder| folder.mount_point == path || !(holds_project(folder) || may_lack_disk(folder))))
     }
 
     /// True for a folder that lies in memory on the nodes that count: its home, or those that have it, or this one.
     pub(in crate::data::deploy) fn is_in_memory(&self, path: &str) -> bool {
         let all = || self.cluster.nodes.keys().copied();
+        let has_answered = |node: &NodeId| self.find_answer(*node, path).is_some();
+        let home = self.cluster.homes.get(&VolumeName(path.to_string())).map(|home| home.node);
         if self.before.memory.contains_key(path) {
-            // It may have moved on to a host that has no tmpfs there.
-            return all().any(|node| self.find_answer(node, path) != Some(None));
+            // It may have moved on from a host that still has it in memory, to one without a tmpfs there.
+            let mut in_memory = all().filter_map(|node| self.find_answer(node, path)?);
+            let is_on_disk = |node: NodeId| self.find_answer(node, path) == Some(None);
+            return !home.map_or_else(|| all().any(is_on_disk), is_on_disk)
+                || in_memory.any(|folder| folder.owner.is_some() || is_temporary(path));
         }
 
         let holders = self.holders(path);
-        let has_answered = |node: &NodeId| self.find_answer(*node, path).is_some();
-        let deciding: Vec<NodeId> = match self.cluster.homes.get(&VolumeName(path.to_string())) {
-            Some(home) => Vec::from([home.node]),
+        let deciding: Vec<NodeId> = match home {
+            Some(home) => Vec::from([home]),
             None if !holders.is_empty() => holders.iter().map(|(node, _)| *node).collect(),
             None if !self.deploy.is_remote && has_answered(&self.cluster.me) => Vec::from([self.cluster.me]),
             None => all().filter(has_answered).collect(),

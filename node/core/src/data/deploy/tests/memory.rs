@@ -59,12 +59,21 @@ fn folder_with_a_home_becomes_memory_once_that_home_says_so() {
 }
 
 #[test]
-fn memory_becomes_data_only_if_all_nodes_have_a_disk_there() {
+fn memory_becomes_data_once_its_home_has_a_disk_there() {
     let first = player().decide();
-    let mut later = player().answer(PATH, None, None).after(&first.services);
-    assert_eq!(later.decide().memory("player"), [""; 0]);
+    let mut later = player().answer(PATH, None, None).home(PATH, 2).after(&first.services);
     later.survey.remove(&node(3));
+    assert_eq!(later.decide().memory("player"), [""; 0]);
+    later.survey.remove(&node(2));
     assert_eq!(later.decide().services, first.services);
+}
+
+#[test]
+fn folder_on_a_disk_that_is_not_mounted_stays_data() {
+    let world = |path: &str, tmpfs: &str| World::new().mount("db", path, ABSOLUTE).answer(path, Some(tmpfs), None);
+    assert_eq!(world("/mnt/disks/a/db", "/mnt/disks").decide().memory("db"), [""; 0]);
+    assert_eq!(world("/pool/a/db", "/pool").home("/pool/a/db", 2).decide().memory("db"), [""; 0]);
+    assert_eq!(world(PATH, "/dev/shm").home(PATH, 2).decide().memory("db"), [PATH]);
 }
 
 #[test]

@@ -52,6 +52,17 @@ fn socket_setting_and_equal_folder_tie_nothing() {
 }
 
 #[test]
+fn folder_of_one_host_ties_unless_the_others_are_known_to_lack_it() {
+    let large = [1; MAX_SPEC + 1];
+    let mut world = World::new().mount("backup", "/data:ro", ABSOLUTE).on(1, "/data", Kind::Folder, &large);
+    assert_eq!(world.decide().host("backup"), None);
+    world.survey.retain(|at, _| *at == node(1));
+    assert_eq!(world.decide().host("backup"), Some("n1"), "they are silent");
+    world.cluster.nodes.retain(|at, _| *at == node(1));
+    assert_eq!(world.decide().host("backup"), Some("n1"), "they have not joined yet");
+}
+
+#[test]
 fn shared_mount_cache_and_several_replicas_tie_nothing() {
     let mut shared = backup();
     shared.deploy.paths.get_mut("/home").unwrap().usage.is_shared = true;
