@@ -2,6 +2,7 @@
 //!
 //! Other subsystems raise their own through [`Drivers::faults`](dunlin_drivers::Drivers::faults).
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::contract::Input;
@@ -9,7 +10,7 @@ use dunlin_core::text::{register_text, span};
 use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::model::FaultKind;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::run::Agent;
 
@@ -23,7 +24,8 @@ pub(crate) fn publish(agent: &Agent) -> impl Future<Output = ()> + use<> {
     let handle = agent.own_handle.clone();
     let faults = agent.drivers.faults().clone();
     let began = Instant::now();
-    async move {
+    let writers = watch_writers(agent);
+    let publishing = async move {
         loop {
             let is_settled = began.elapsed() >= FIRST_CHECK;
             let turn = handle.run(move |agent| {
@@ -39,6 +41,24 @@ pub(crate) fn publish(agent: &Agent) -> impl Future<Output = ()> + use<> {
                 faults.record(FaultKind::DNS_FAILED, "the host", detail);
             }
             let _either = timeout(PERIOD, faults.wait_for_change()).await;
+        }
+    };
+    // An engine that hangs must not delay the other faults.
+    async move {
+        tokio::join!(publishing, writers);
+    }
+}
+
+/// Looks for foreign containers that write to this node's data, until the agent stops.
+fn watch_writers(agent: &Agent) -> impl Future<Output = ()> + use<> {
+    let handle = agent.own_handle.clone();
+    let drivers = Arc::downgrade(&agent.drivers);
+    async move {
+        loop {
+            sleep(PERIOD).await;
+            let Ok(data) = handle.run(|agent| agent.node.view().list_written_here()).await else { return };
+            let Some(drivers) = drivers.upgrade() else { return };
+            drivers.check_foreign_writers(&data).await;
         }
     }
 }

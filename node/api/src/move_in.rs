@@ -27,6 +27,9 @@ pub struct MoveInBody {
     /// Its anonymous volumes by name, each with the mount that keeps it.
     #[serde(default)]
     pub anonymous: BTreeMap<String, AnonymousMount>,
+    /// The services that have run to their end under Compose. They are deployed as stopped.
+    #[serde(default)]
+    pub finished: BTreeSet<String>,
 }
 
 /// The place at which a container has an anonymous volume.

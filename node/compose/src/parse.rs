@@ -81,6 +81,9 @@ pub struct Project {
     pub externals: BTreeMap<String, ExternalUse>,
     /// The variables that Docker Compose would rewrite. Their warnings are not in `warnings`: the caller chooses one.
     pub unquoted: Vec<UnquotedVariable>,
+    /// The labels of each service that its key `labels` lacks, so that Docker Compose gives them to no container: those
+    /// of `deploy.labels`, and those that stand for other keys.
+    pub added_labels: BTreeMap<ServiceName, BTreeSet<String>>,
     /// The warnings, sorted by position.
     pub warnings: Vec<Diagnostic>,
 }
@@ -138,6 +141,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
             Ok(Project {
                 externals: external::find_uses(&root, &services),
+                added_labels: fields::find_added_labels(&root, &services),
                 name,
                 folder,
                 services,

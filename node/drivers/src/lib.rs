@@ -42,6 +42,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use container::adopt::find_containers;
 pub use container::bridge::EngineSurvey;
+pub use container::comparison;
 use container::engine::Engine;
 pub use container::engine::LOOKUP_TIMEOUT;
 pub use container::engine::{Login, SocketOffers};

@@ -1,5 +1,6 @@
 //! Projects move in from a running Docker Compose: Debian's version 1, or the program in `DUNLIN_DOCKER_COMPOSE`.
 
+mod changes;
 mod corpus;
 mod images;
 

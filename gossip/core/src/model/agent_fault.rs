@@ -47,6 +47,8 @@ impl FaultKind {
     pub const ZONE_HOOK_FAILED: Self = Self(17);
     /// The engine has a subnet's bridge without its network, and refuses to create that. The subject is the subnet.
     pub const SUBNET_BLOCKED: Self = Self(18);
+    /// Containers that the cluster has not started mount a stack's data for writing. The subject is the data's name.
+    pub const FOREIGN_WRITER: Self = Self(19);
 }
 
 /// One lasting fault in a node's header.

@@ -31,7 +31,11 @@ async fn move_in(mut call: ApiCall<dunlin_api::MoveIn>) -> Result<WrittenBody, R
     let ApiCall { context, by, .. } = &call;
     predict(context, by, body.clone()).await?;
     context.submit(by, Request::MoveIn(read_request(&body, context.me)?)).await?;
-    deploy_project(context, by, body.project).await
+
+    let MoveInBody { mut project, finished, .. } = body;
+    let finished = project.services.keys().filter(|name| finished.contains(name.as_str()));
+    project.options.restored_stops = Some(finished.cloned().collect());
+    deploy_project(context, by, project).await
 }
 
 /// Makes all checks, and writes nothing.

@@ -9,7 +9,7 @@ use super::{Durability, ProjectOptions};
 /// Take over a project that Docker Compose runs on this host
 ///
 /// Shows a plan and asks. The stack keeps the project's name, the images that its containers run, and all its volumes
-/// and folders, also anonymous volumes. Its containers get no variable PORT.
+/// and folders, also anonymous volumes. A container that differs from the file is refused.
 ///
 /// Compose's containers stop last, and the command then waits as `dunlin deploy --wait` does. If that fails or is
 /// interrupted, it removes the stack and starts them again. If it succeeds, it removes them. If the command is killed

@@ -6,8 +6,11 @@
 mod containers;
 mod images;
 mod mounts;
+mod networks;
 mod plan;
+mod settings;
 mod source;
+mod supervisor;
 mod undo;
 
 use std::collections::BTreeSet;
@@ -25,6 +28,7 @@ use nix::sys::signal::Signal;
 
 use self::containers::Container;
 use self::plan::Plan;
+use self::supervisor::StartWatch;
 use super::wait::{Deadline, StackWait};
 use super::{CommandResult, input, locations, write};
 use crate::args::MoveIn;
@@ -34,8 +38,8 @@ use crate::render;
 use crate::render::progress::print_note;
 use crate::signals::on_signals;
 
-/// How soon a wait notices an interruption.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How soon a wait notices an interruption, or a start of Compose's containers.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The danger in starting parked containers long after their move.
 const OLD_IMAGES: &str = "they have their old images, so do not start them if a deploy has updated an image since";
@@ -116,21 +120,29 @@ fn switch_over(client: &Client, plan: &Plan, args: &MoveIn) -> Result<WrittenBod
 
     // `eprintln!` panics once the terminal is gone, which must not leave the project stopped.
     let mut may_be_deployed = false;
+    let watch = StartWatch::new(stack, plan.containers());
     let attempt = catch_unwind(AssertUnwindSafe(|| {
         for containers in plan.order_stops() {
             check_interruption()?;
             park_together(&containers)?;
         }
         check_interruption()?;
+        watch.find_start()?.map_or(Ok(()), Err)?;
         may_be_deployed = true;
-        deploy(client, plan, args)
+        let deployed = deploy(client, plan, args, &watch);
+        // A container that runs again can also be why the deploy has failed.
+        match (watch.find_start(), deployed) {
+            (Ok(Some(started)), _) => Err(started),
+            (Err(failure), Ok(_)) => Err(failure),
+            (Ok(None) | Err(_), deployed) => deployed,
+        }
     }));
     let failure = match attempt.unwrap_or_else(|_| Err(Failure::failed("the command has panicked"))) {
         Ok(written) => return Ok(written),
         Err(failure) => failure,
     };
 
-    // Its remedy is left out, because that is about the stack, which is removed next.
+    // Its remedy is left out, because that may be about the stack, which is removed next.
     Failure::failed(failure.message()).print();
     print_note(&format!("giving {stack} back to Docker Compose"));
     if may_be_deployed {
@@ -138,7 +150,7 @@ fn switch_over(client: &Client, plan: &Plan, args: &MoveIn) -> Result<WrittenBod
     }
     containers::restore(stack)?;
     let kind = if failure.kind == Kind::TimedOut { Kind::TimedOut } else { Kind::Failed };
-    Err(Failure::new(kind, format!("{stack} has not moved in, and runs under Docker Compose again"), ""))
+    Err(Failure::new(kind, format!("{stack} has not moved in, and runs under Docker Compose again"), watch.advise()))
 }
 
 fn check_interruption() -> Result<(), Failure> {
@@ -154,7 +166,7 @@ fn park_together(containers: &[&Container]) -> Result<(), Failure> {
     })
 }
 
-fn deploy(client: &Client, plan: &Plan, args: &MoveIn) -> Result<WrittenBody, Failure> {
+fn deploy(client: &Client, plan: &Plan, args: &MoveIn, watch: &StartWatch<'_>) -> Result<WrittenBody, Failure> {
     let mut deadline = Deadline::of_flag(&args.durability);
     // The containers may have written to a mounted file until they stopped, so the files are read again.
     let mut body = plan.build_body(client, Some(client))?;
@@ -169,6 +181,10 @@ fn deploy(client: &Client, plan: &Plan, args: &MoveIn) -> Result<WrittenBody, Fa
     let waiting = thread::spawn(move || stack_wait.wait(&client, &written, &mut deadline).map(|()| written));
     while !waiting.is_finished() {
         check_interruption()?;
+        // The check after the wait reports an engine that does not answer.
+        if let Ok(Some(started)) = watch.find_start() {
+            return Err(started);
+        }
         thread::sleep(POLL_INTERVAL);
     }
     waiting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

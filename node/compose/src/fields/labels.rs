@@ -1,17 +1,17 @@
 //! Merges `labels` and `deploy.labels` into one set. The labels go on containers, and DNS queries can select by them.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{RevisionId, ServiceSpec};
+use dunlin_gossip::model::{RevisionId, Service, ServiceName, ServiceSpec};
 use dunlin_names::unreadable_label;
 
 use super::ports::Port;
 use crate::diagnostic::{Log, Mark};
 use crate::pre_start::find_step_owner;
-use crate::tree::Kind;
+use crate::tree::{Kind, Node};
 use crate::value::{Value, quoted};
 
 pub(super) const FORMS: &str = "write 'NAME: value' lines, or '- NAME=value' items";
@@ -50,6 +50,26 @@ pub(crate) fn labels(
         labels.remove(ServiceSpec::STEP_LABEL);
     }
     (labels, pre_start_for)
+}
+
+/// The labels of each service that are not under its key `labels`. Services without such labels are left out.
+pub(crate) fn find_added_labels(
+    root: &Node,
+    services: &BTreeMap<ServiceName, Service>,
+) -> BTreeMap<ServiceName, BTreeSet<String>> {
+    let mut added = BTreeMap::<_, BTreeSet<_>>::new();
+    for (name, service) in services {
+        let written = root.get("services").and_then(|all| all.get(name.as_str())?.get("labels"));
+        let stated: BTreeSet<&str> = match written.map(|labels| &labels.kind) {
+            Some(Kind::Map(entries)) => entries.iter().map(|entry| entry.key.as_str()).collect(),
+            Some(Kind::List(items)) => items.iter().filter_map(|item| item.text().split('=').next()).collect(),
+            Some(Kind::Scalar(_)) | None => BTreeSet::new(),
+        };
+        for label in service.spec.labels.keys().filter(|label| !stated.contains(label.as_str())) {
+            added.entry(name.clone()).or_default().insert(label.clone());
+        }
+    }
+    added
 }
 
 /// Reads a mapping or a list of `NAME=value`, without checking the names.

@@ -43,6 +43,7 @@ pub use deploy::parse_constraint;
 pub(crate) use docker::{has_socket, set_docker_views};
 pub use environment::UnquotedVariable;
 pub(crate) use environment::find_unquoted;
+pub(crate) use labels::find_added_labels;
 pub(crate) use networks::Networks;
 pub(crate) use omitted::{apply_compose_defaults, take_port_requests};
 pub(crate) use peers::link_peers;

@@ -43,6 +43,8 @@ coded_enum! {
         "zone-hook-failed" => ZoneHookFailed,
         /// A home has an older state of its data than the standby, or other data, so its services do not start.
         "data-diverged" => DataDiverged,
+        /// A container that dunlin has not started mounts a stack's data for writing. Stop it, or give it `:ro`.
+        "foreign-writer" => ForeignWriter,
         /// The answering node reaches no majority, so it does not know which host uses data with failover.
         "no-majority" => NoMajority,
         /// The home of data is down. Its standby takes over, or an operator promotes it or restores the data.

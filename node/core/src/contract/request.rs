@@ -83,7 +83,7 @@ pub struct DeployOptions {
     /// Leave the stack's other services alone, instead of removing them. The agent sets it.
     #[serde(skip)]
     pub keep_others: bool,
-    /// Set for the restore of a stack, which must not exist: the services that are deployed as stopped.
+    /// Set for a stack that is restored or moves in, and must not exist: the services that are deployed as stopped.
     #[serde(skip)]
     pub restored_stops: Option<BTreeSet<ServiceName>>,
 }

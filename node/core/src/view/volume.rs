@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, StackName, VolumeName};
+use dunlin_gossip::model::{Home, MountSource, ReplicaKey, Service, ServiceKey, ServiceSpec, StackName, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 use dunlin_placement as placement;
@@ -14,6 +14,7 @@ use dunlin_placement::{Homes, Misfit};
 
 use super::apply::Change;
 use super::headers::live_headers;
+use super::mounts::is_within;
 use super::{InForce, View};
 
 /// The volumes that specifications name, in both directions.
@@ -55,6 +56,28 @@ impl View {
     pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = (&VolumeName, &Home)> {
         let entries = self.volumes_by_node.range((node, VolumeName(String::new()))..);
         entries.take_while(move |(home, _)| *home == node).filter_map(|(_, name)| self.volumes.get_key_value(name))
+    }
+
+    /// The volumes, folders and files on this node to which a deployed service may write.
+    #[must_use]
+    pub fn list_written_here(&self) -> BTreeSet<VolumeName> {
+        let mut written = BTreeSet::new();
+        for (key, current, volumes) in self.mounts() {
+            let Service { mode, spec } = &*current.service;
+            for volume in volumes {
+                let is_here = match self.volumes.get(&volume) {
+                    Some(home) if home.node == self.me() => true,
+                    // A global service has its volumes on each node, and its folders are the host's.
+                    Some(_) | None => mode.is_global() && !volume.is_folder(),
+                };
+                if is_here && !is_only_read(&volume, &key.stack, spec) {
+                    written.insert(volume);
+                }
+            }
+        }
+        let homes = self.volumes_on(self.me()).map(|(volume, _)| volume);
+        written.extend(homes.filter(|volume| self.implicit_users(volume).next().is_some()).cloned());
+        written
     }
 
     /// The homes that have no data yet.
@@ -216,4 +239,15 @@ impl View {
         let has_moved = self.set_home(&volume, home);
         if has_moved || had_data { Change::Volume { volume, had_data } } else { Change::Nothing }
     }
+}
+
+/// True if none of a service's mounts lets it write to a volume or folder.
+fn is_only_read(data: &VolumeName, stack: &StackName, spec: &ServiceSpec) -> bool {
+    spec.workload.mounts().iter().filter(|mount| !mount.read_only).all(|mount| match &mount.source {
+        MountSource::Host(host) => !is_within(&host.path, &data.0) && !is_within(&data.0, &host.path),
+        MountSource::Volume(volume) => {
+            volume.name.as_ref().is_none_or(|name| VolumeName::resolve(name, stack) != *data)
+        }
+        MountSource::Memory { .. } => true,
+    })
 }

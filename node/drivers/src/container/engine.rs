@@ -5,8 +5,8 @@
 //! is never touched, whatever its name.
 
 mod architectures;
+mod assigned_gpus;
 mod bindings;
-mod bounds;
 mod cached;
 mod cluster_socket;
 mod connect;
@@ -57,6 +57,7 @@ use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, FaultKind, StackName};
 use dunlin_host::gpus::Gpu;
+pub(super) use facts::{override_check, read_check};
 use futures_util::StreamExt;
 pub use logins::Login;
 pub(crate) use logins::verify_logins;

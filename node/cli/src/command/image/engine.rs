@@ -12,7 +12,9 @@ use serde_json::Value;
 
 /// The timeout for inspecting an image.
 const INSPECT: Duration = Duration::from_secs(5);
-/// The longest description or error that is read.
+/// The timeout for reading a container's file, for which the engine sets up all its mounts.
+const READ_FILE: Duration = Duration::from_secs(60);
+/// The longest description, file or error that is read.
 const MAX_ANSWER: u64 = 4 << 20;
 
 /// An image in the local engine.
@@ -62,6 +64,15 @@ pub(in crate::command) fn call(method: &str, path: &str, body: &str, within: Dur
     let mut bytes = Vec::new();
     answer.read_to_end(&mut bytes)?;
     if bytes.is_empty() { Ok(Value::Null) } else { Ok(serde_json::from_slice(&bytes)?) }
+}
+
+/// Reads the one file in the archive that the engine sends for a path of a container.
+pub(in crate::command) fn read_file(container: &str, path: &str) -> io::Result<Vec<u8>> {
+    let request = format!("containers/{container}/archive?path={}", percent_encode(path));
+    let mut archive = tar::Archive::new(send("GET", &request, "", Some(READ_FILE))?.body);
+    let mut content = Vec::new();
+    archive.entries()?.next().ok_or(io::ErrorKind::NotFound)??.take(MAX_ANSWER).read_to_end(&mut content)?;
+    Ok(content)
 }
 
 struct Answer {

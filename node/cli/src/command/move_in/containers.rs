@@ -4,6 +4,7 @@
 //! container. Its new name records how it was before, so a command that is killed needs no other journal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -69,6 +70,8 @@ pub(super) struct Container {
     /// Times in RFC 3339, which sort as text.
     pub(super) created_at: String,
     pub(super) finished_at: String,
+    /// The engine's whole description of it.
+    pub(super) description: Value,
 }
 
 /// The part of a container that parking changes.
@@ -130,6 +133,7 @@ impl Container {
             grace: Duration::from_secs(config["StopTimeout"].as_u64().unwrap_or(0)),
             created_at: text(&found["Created"]),
             finished_at: text(&found["State"]["FinishedAt"]),
+            description: found.clone(),
         }
     }
 
@@ -146,6 +150,12 @@ impl Container {
     /// True if it runs, or the engine may start it after a reboot.
     pub(super) fn may_run(&self) -> bool {
         self.state.is_running || matches!(self.state.policy.as_str(), "always" | "on-failure")
+    }
+
+    /// True if it has run, and has exited with code 0.
+    pub(super) fn has_succeeded(&self) -> bool {
+        let state = &self.description["State"];
+        state["Status"] == "exited" && state["ExitCode"] == 0
     }
 
     /// Sends a request about this container. `what` says what fails if the engine refuses.
@@ -224,13 +234,13 @@ fn split_name(name: &str) -> (String, Option<State>) {
 
 /// A line of `docker ps --all`.
 pub(super) struct Summary {
-    id: String,
+    pub(super) id: String,
     pub(super) name: String,
     pub(super) project: String,
     /// The project directory. Empty unless Compose has created the container.
     pub(super) folder: String,
     /// False for a container that has only inherited the project's label from an image that Compose has built.
-    is_of_compose: bool,
+    pub(super) is_of_compose: bool,
     pub(super) has_exited: bool,
     pub(super) networks: BTreeSet<String>,
 }
@@ -266,9 +276,13 @@ pub(super) fn list_of_stack(stack: &str) -> Result<Vec<Summary>, Failure> {
     Ok(all)
 }
 
+/// The engine's description of the container with an id or a name.
+pub(super) fn inspect(id: &str) -> io::Result<Value> {
+    engine::call("GET", &format!("containers/{}/json", percent_encode(id)), "", TIMEOUT)
+}
+
 /// The containers of a Compose project, by service and number.
 pub(super) fn list(project: &str) -> Result<Vec<Container>, Failure> {
-    let inspect = |id: &str| engine::call("GET", &format!("containers/{}/json", percent_encode(id)), "", TIMEOUT);
     let mut containers = Vec::new();
     for summary in list_all()?.iter().filter(|summary| summary.project == project && summary.is_of_compose) {
         let found = inspect(&summary.id)

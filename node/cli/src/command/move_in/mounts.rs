@@ -8,7 +8,7 @@ use std::path::Path;
 
 use dunlin_api::AnonymousMount;
 use dunlin_core::view::mounts::{is_cache, normalize};
-use dunlin_gossip::model::{MountSource, Service, Slot, StackName, VolumeName};
+use dunlin_gossip::model::{ContainerOption, MountSource, Service, Slot, StackName, VolumeName};
 
 use super::containers::{Container, Mount};
 use super::source::resolve;
@@ -42,14 +42,21 @@ impl Volumes {
             }
         }
 
+        let options = service.spec.workload.options();
+        let borrows = options.iter().any(|option| matches!(option, ContainerOption::VolumesFrom(_)));
+        // Compose itself mounts configs and secrets, and the engine's socket for `use_api_socket`.
+        let mut of_other_keys: Vec<String> = service.spec.workload.files().map(|it| normalize(&it.target)).collect();
+        if options.contains(&ContainerOption::EngineSocket) {
+            of_other_keys.push("/var/run/docker.sock".to_owned());
+        }
         for (target, mount) in &container.mounts {
-            if wanted.contains_key(target) || container.borrowed.contains(target) {
+            let is_borrowed = container.borrowed.contains(target) && (borrows || mount.is_anonymous());
+            if wanted.contains_key(target) || is_borrowed || of_other_keys.contains(target) {
                 continue;
             }
             if mount.is_anonymous() {
                 self.add_anonymous(service, slot, container, target, &mount.source);
-            } else if (mount.is_writable || mount.is_volume()) && !target.ends_with("/docker.sock") {
-                // Compose itself mounts configs and secrets read-only, and the engine's socket for `use_api_socket`.
+            } else {
                 self.differences.push(format!("{name} has {} at {target}, and the file has nothing", mount.source));
             }
         }
@@ -154,6 +161,14 @@ mod tests {
             let differences = compare(keys, &[container(&[mount])]).differences.concat();
             assert!(differences.contains(wanted), "{keys}: {differences}");
         }
+    }
+
+    #[test]
+    fn read_only_mount_that_the_file_lacks_is_a_difference() {
+        let mut container = container(&[]);
+        container.mounts.insert("/rules".to_owned(), Mount { source: "/srv/rules".to_owned(), is_writable: false });
+        let differences = compare("volumes: []", &[container]).differences;
+        assert_eq!(differences, ["db-1 has /srv/rules at /rules, and the file has nothing"]);
     }
 
     #[test]

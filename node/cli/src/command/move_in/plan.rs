@@ -13,6 +13,7 @@ use super::containers::{self, Container, KEPT_FILES};
 use super::images::{self, KeptImage, Wanted};
 use super::mounts::Volumes;
 use super::source::Source;
+use super::{settings, supervisor};
 use crate::args::MoveIn;
 use crate::client::Client;
 use crate::command::{deploy, placement, secret};
@@ -47,7 +48,9 @@ impl Plan {
     pub(super) fn new(client: &Client, stack: &str, all: Vec<Container>, args: &MoveIn) -> Result<Self, Failure> {
         let (source, mut project) = Source::read(stack, &all, args)?;
         secret::require_values(client, &mut project)?;
+        settings::keep_rewritten_variables(&mut project, &all);
         deploy::print_warnings(&mut project);
+        supervisor::check_unit(stack, &all)?;
         // A first wave would leave the project stopped on its own host.
         project.waves = None;
 
@@ -87,14 +90,24 @@ impl Plan {
         self.project.services.iter().zip(self.replicas.values()).map(|((name, service), own)| (name, service, &own[..]))
     }
 
-    /// Finds the volumes, and refuses if the file would give a service other data or another image.
+    /// All containers of the project.
+    pub(super) fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.replicas.values().flatten().chain(&self.others)
+    }
+
+    /// Finds the volumes, and refuses if the file would give a container other data, settings or another image.
     fn compare(&mut self) -> Result<(), Failure> {
         let stack = StackName::new(&self.stack).map_err(|error| Failure::failed(error.to_string()))?;
         let mut volumes = Volumes::default();
         for (name, service, containers) in self.services() {
             let written = service.spec.workload.image().filter(|_| !self.project.builds.contains_key(name));
+            let mut under_compose = service.clone();
+            for label in self.project.added_labels.get(name).into_iter().flatten() {
+                under_compose.spec.labels.remove(label);
+            }
             for (slot, container) in (1..).zip(containers) {
                 volumes.add(&stack, service, slot, container);
+                volumes.differences.extend(settings::compare(&stack, &under_compose, container)?);
                 if let Some(written) = written.filter(|it| !images::is_same_name(&container.image, &it.image)) {
                     let Container { name, image, .. } = container;
                     volumes.differences.push(format!("{name} runs {image}, and the file has {}", written.image));
@@ -103,7 +116,8 @@ impl Plan {
         }
         volumes.finish();
         if !volumes.differences.is_empty() {
-            let remedy = "use the files and variables of the last `docker compose up`, or apply these with it first";
+            let remedy = "use the files and variables of the last `docker compose up` (`sudo -E` keeps yours), \
+                          or apply these with it first";
             return Err(Failure::new(Kind::Failed, volumes.differences.join("\n"), remedy));
         }
         self.volumes = volumes;
@@ -148,7 +162,30 @@ impl Plan {
             }
         }
         let project = deploy::build_body(self.stack.clone(), project, &self.source.0, client, push_to)?;
-        Ok(MoveInBody { project, named: self.volumes.named.clone(), anonymous: self.volumes.anonymous.clone() })
+        let finished = self.replicas.keys().filter(|name| self.has_finished(name)).map(ToString::to_string).collect();
+        Ok(MoveInBody {
+            project,
+            named: self.volumes.named.clone(),
+            anonymous: self.volumes.anonymous.clone(),
+            finished,
+        })
+    }
+
+    /// True for a one-off task that has done its work, and that no service needs. It must not run a second time.
+    ///
+    /// A server exits with code 0 too if the user stops it, so nothing has finished in a project that is stopped.
+    fn has_finished(&self, name: &ServiceName) -> bool {
+        let Some((service, containers)) = self.project.services.get(name).zip(self.replicas.get(name)) else {
+            return false;
+        };
+        let is_needed = self.services().any(|(_, other, _)| list_needed(other).any(|needed| needed == name));
+        matches!(service.mode, Mode::Replicated(_))
+            && service.spec.restart.condition != RestartCondition::Any
+            && service.spec.ports.is_empty()
+            && !is_needed
+            && !containers.is_empty()
+            && containers.iter().all(Container::has_succeeded)
+            && self.containers().any(|container| container.state.is_running)
     }
 
     /// Asks the agent what the deploy would do, and refuses unless each replica would start.
@@ -193,11 +230,8 @@ impl Plan {
         let mut groups = Vec::new();
         let mut left: Vec<_> = self.services().collect();
         while !left.is_empty() {
-            let mut needed: BTreeSet<&ServiceName> = BTreeSet::new();
-            for &(_, service, _) in &left {
-                needed.extend(service.spec.depends_on.iter().map(|first| &first.service));
-                needed.extend(service.spec.workload.peers().map(|(peer, _)| peer));
-            }
+            let needed: BTreeSet<&ServiceName> =
+                left.iter().flat_map(|&(_, service, _)| list_needed(service)).collect();
             let mut next: Vec<_> = left.extract_if(.., |(name, ..)| !needed.contains(name)).collect();
             // A service may depend on one that uses its namespaces.
             if next.is_empty() {
@@ -263,7 +297,10 @@ impl Plan {
                 warnings.push(format!("{name} has no container under Compose, and will start"));
             }
             for container in containers {
-                warnings.extend(compare_container(service, container)?);
+                if !container.state.is_running && !self.has_finished(name) && service.mode.cron().is_none() {
+                    warnings.push(format!("{} has exited, and its service will run again", container.name));
+                }
+                warnings.extend(warn_of_own_files(container)?);
             }
         }
         for image in self.images.iter().filter(|image| image.is_withheld()) {
@@ -293,31 +330,25 @@ impl Plan {
         }
         let update = |image| format!("the next deploy updates {image} from its registry, because of its `pull_policy`");
         let stays = |it: &Container| format!("{} is no active service of the file, and stays as it is", it.name);
-        outdated.into_iter().map(update).chain(self.others.iter().map(stays)).collect()
+        let mut notes: Vec<String> = outdated.into_iter().map(update).chain(self.others.iter().map(stays)).collect();
+        for name in self.replicas.keys().filter(|name| self.has_finished(name)) {
+            notes.push(format!("{name} has finished, and stays stopped until `dunlin start` or the next deploy"));
+        }
+        notes
     }
 }
 
-/// The warnings about one container. They name variables, and never their values.
-fn compare_container(service: &Service, container: &Container) -> Result<Vec<String>, Failure> {
+/// The services that have to start before a service: its dependencies and its peers.
+fn list_needed(service: &Service) -> impl Iterator<Item = &ServiceName> {
+    let dependencies = service.spec.depends_on.iter().map(|first| &first.service);
+    dependencies.chain(service.spec.workload.peers().map(|(peer, _)| peer))
+}
+
+fn warn_of_own_files(container: &Container) -> Result<Option<String>, Failure> {
     let name = &container.name;
-    let mut warnings = Vec::new();
-    if !container.state.is_running && service.mode.job().is_none() {
-        let is_restarted = service.spec.restart.condition == RestartCondition::Any;
-        let advice = if is_restarted { "; if it is a one-off task, give it `restart: \"no\"`" } else { "" };
-        warnings.push(format!("{name} is stopped, and its service will start{advice}"));
-    }
-    let differing =
-        service.spec.environment.iter().filter(|(key, value)| container.environment.get(*key) != Some(value));
-    let variables: Vec<String> = differing.map(|(key, _)| key.clone()).collect();
-    if !variables.is_empty() {
-        warnings.push(format!("{name} has other values than the file gives now, for {}", listed(variables)));
-    }
     let files = container.list_own_files()?;
-    if !files.is_empty() {
-        warnings.push(format!(
-            "{name} has files outside its volumes, which only the image {KEPT_FILES}:{name} will keep: {}",
-            listed(files)
-        ));
-    }
-    Ok(warnings)
+    Ok((!files.is_empty()).then(|| {
+        let files = listed(files);
+        format!("{name} has files outside its volumes, which only the image {KEPT_FILES}:{name} will keep: {files}")
+    }))
 }

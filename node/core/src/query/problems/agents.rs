@@ -142,6 +142,11 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
             SubjectKind::Volume,
             &format!("a prune on {name} could delete it"),
         ),
+        FaultKind::FOREIGN_WRITER => of_other(
+            &ProblemReason::ForeignWriter,
+            SubjectKind::Volume,
+            &format!("a container on {name} that dunlin has not started writes to it"),
+        ),
         FaultKind(number) => of_node(&ProblemReason::AgentFault, &format!("has a fault of kind {number} {subject}")),
     };
     let is_known_to_doctor = matches!(

@@ -1,6 +1,9 @@
 //! The lasting faults that agents report.
 
-use dunlin_gossip::model::{AgentFault, FaultKind, RegistryLogin};
+use dunlin_gossip::model::{
+    AgentFault, Constraint, ContainerOption, FaultKind, Image, Mount, MountSource, RegistryLogin, Volume, VolumeName,
+    Workload,
+};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::*;
@@ -77,4 +80,31 @@ fn rejected_login_is_one_problem_that_outlasts_its_reporters_but_not_the_login()
         set_login(&mut cluster, since);
         assert_eq!(problems(&cluster), [""; 0]);
     }
+}
+
+#[test]
+fn foreign_writers_are_sought_at_the_home_of_data_that_a_service_writes() {
+    let mut cluster = implicit_data::with_engines(2);
+    let mut db = service(1);
+    let mut mounts = Vec::new();
+    for (name, read_only) in [("_rows", false), ("_certificates", true)] {
+        let source = MountSource::Volume(Volume { name: Some(name.into()), ..Volume::default() });
+        mounts.push(Mount { target: format!("/{name}"), read_only, source });
+        db.spec.constraints.push(Constraint::on_volume(name));
+    }
+    let options = vec![ContainerOption::Mounts(mounts)];
+    db.spec.workload =
+        Workload::Docker(Image { image: "db".into(), entrypoint: None, command: None, working_dir: None, options });
+    cluster.deploy(0, &[("db", db)]);
+    cluster.until("it is up", 30, |it| it.is_up("db", 1));
+
+    let list_written = |cluster: &Cluster| -> Vec<VolumeName> {
+        cluster.hosts.iter().flat_map(|host| host.node.as_ref().expect("it runs").view().list_written_here()).collect()
+    };
+    assert_eq!(list_written(&cluster), [VolumeName("shop_rows".into())]);
+
+    let removal = Request::Remove { stack: stack(), ack: Ack::All, timeout: Duration::from_secs(5) };
+    let request = cluster.request(0, removal);
+    written(&cluster.reply(request));
+    assert_eq!(list_written(&cluster), []);
 }

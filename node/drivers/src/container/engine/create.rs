@@ -5,10 +5,11 @@ use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{Image, Workload};
 
 use super::names::compose_labels;
-use super::{CreateError, DEFAULT_SIGNAL, Engine, LABEL, facts, image_env, start_failure};
+use super::{CreateError, Engine, LABEL, image_env, start_failure};
 use crate::container::calls::{status, text};
+use crate::container::request::Definition;
 use crate::container::volumes::{forbid_image_files, identify_volumes};
-use crate::container::{attach, bridge, options};
+use crate::container::{attach, bridge};
 use crate::keeper::record;
 
 impl Engine {
@@ -102,23 +103,24 @@ impl Engine {
             ("lease", if spec.keeps_lease { "majority".to_owned() } else { String::new() }),
         ];
         let labels = labels.into_iter().map(|(key, value)| (format!("{LABEL}{key}"), value));
-        let mut body = ContainerCreateBody {
-            cmd: image.command.clone(),
-            entrypoint: image.entrypoint.clone(),
-            working_dir: image.working_dir.clone(),
-            env: Some(spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect()),
+        let of_node = ContainerCreateBody {
             labels: Some(
                 compose_labels(&spec.replica.service).into_iter().chain(spec.labels.clone()).chain(labels).collect(),
             ),
             exposed_ports: Some(super::bindings::exposed_ports(spec).into_iter().collect()),
-            healthcheck: spec.check_overrides.map(facts::override_check),
-            stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
-            // The engine stops containers by itself when it shuts down.
-            stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),
-            host_config: Some(HostConfig { port_bindings: Some(bindings), ..self.bounds(spec) }),
+            host_config: Some(HostConfig { port_bindings: Some(bindings), ..self.request_gpus(spec) }),
             ..ContainerCreateBody::default()
         };
-        options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);
+        let definition = Definition {
+            stack: &spec.replica.service.stack,
+            image,
+            environment: &spec.environment,
+            check_overrides: spec.check_overrides,
+            stop: &spec.stop,
+            limits: spec.limits,
+            pids_limit: spec.pids_limit,
+        };
+        let mut body = definition.complete(of_node, &self.host);
         if attach::is_awaited(spec) {
             body.open_stdin = Some(true);
             // The end of the client's input then reaches the process.

@@ -145,7 +145,7 @@ fn runs_server(image: Option<&ImageConfig>, written: &Image) -> bool {
 }
 
 /// The check that the engine runs in a container.
-fn read_check(config: ContainerConfig) -> Option<ImageCheck> {
+pub(crate) fn read_check(config: ContainerConfig) -> Option<ImageCheck> {
     let HealthConfig { test, interval, timeout, retries, start_period, start_interval } = config.healthcheck?;
     let test = test?;
     let (kind, words) = test.split_first().filter(|(_, words)| !words.is_empty())?;
@@ -174,7 +174,7 @@ fn read_check(config: ContainerConfig) -> Option<ImageCheck> {
 }
 
 /// The file's settings for the image's check. The engine merges them with the image's.
-pub(super) fn override_check(overrides: CheckOverrides) -> HealthConfig {
+pub(crate) fn override_check(overrides: CheckOverrides) -> HealthConfig {
     let CheckOverrides { disable, interval_ms, timeout_ms, retries, start_period_ms } = overrides;
     let nanos = |ms: u64| Some(i64::try_from(ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX));
     HealthConfig {

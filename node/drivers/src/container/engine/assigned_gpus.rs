@@ -1,18 +1,14 @@
-//! Converts a container's resource limits and GPUs to the engine's API.
+//! Converts the GPUs that the node has assigned to a container to the engine's API.
 
 use bollard::models::{DeviceMapping, DeviceRequest, HostConfig};
 use dunlin_core::contract::StartSpec;
 use dunlin_host::gpus::{self, Access};
 
 use super::Engine;
-use crate::cgroup;
 
 impl Engine {
-    /// The host configuration with a container's limits and assigned GPUs.
-    pub(super) fn bounds(&self, spec: &StartSpec) -> HostConfig {
-        let some = |amount: u64| i64::try_from(amount).ok().filter(|amount| *amount > 0);
-        let quota = some(spec.limits.cpu_milli).and_then(|_| some(cgroup::quota(spec.limits.cpu_milli)));
-        let memory = some(spec.limits.memory_bytes);
+    /// The host configuration with a container's assigned GPUs.
+    pub(super) fn request_gpus(&self, spec: &StartSpec) -> HostConfig {
         let gpus = spec.devices.iter().filter(|(kind, _)| kind == gpus::GPU && !spec.workload.has_engine_gpus());
         let gpus = gpus.filter_map(|(_, number)| self.gpus.get(usize::try_from(*number).ok()?));
         let mut ids = Vec::new();
@@ -38,10 +34,6 @@ impl Engine {
             cgroup_permissions: Some("rwm".into()),
         };
         HostConfig {
-            cpu_period: quota.and_then(|_| some(cgroup::PERIOD_US)),
-            cpu_quota: quota,
-            memory,
-            pids_limit: some(spec.pids_limit),
             device_requests: has_ids.then(|| vec![request]),
             devices: (!nodes.is_empty()).then(|| nodes.into_iter().map(mapping).collect()),
             ..HostConfig::default()
