@@ -440,11 +440,10 @@ fn volume_has_one_home_and_is_deleted_by_rm_volumes() {
 }
 
 #[test]
-fn restart_after_an_edit_of_a_mounted_file_is_refused() {
-    let Some(fixture) = Fixture::start_with("restart_after_an_edit_of_a_mounted_file_is_refused", 1, &[]) else {
+fn restart_is_refused_after_an_edit_that_no_node_follows() {
+    let Some(fixture) = Fixture::start_with("restart_is_refused_after_an_edit_that_no_node_follows", 2, &[]) else {
         return;
     };
-    let node = &fixture.cluster.nodes[0];
     let project = tempfile::tempdir().expect("a folder");
     let write = |name: &str, content: &str| std::fs::write(project.path().join(name), content).expect("a file");
     let volumes = "['./small:/small:ro', './large:/large:ro']";
@@ -456,9 +455,13 @@ fn restart_after_an_edit_of_a_mounted_file_is_refused() {
     for (name, content) in [("small", "one"), ("large", &large), ("conf", "a"), ("key", "b")] {
         write(name, content);
     }
-    let run = |args: &[&str]| node.dunlin(args).current_dir(project.path()).output().expect("dunlin starts");
+    // The first node follows the files. The second stands for another machine with a checkout at the same path.
+    let run_at = |n: usize, args: &[&str]| {
+        fixture.cluster.nodes[n].dunlin(args).current_dir(project.path()).output().expect("dunlin starts")
+    };
+    let run = |args: &[&str]| run_at(usize::from(args[0] != "deploy"), args);
     for (name, content) in [("small", "two"), ("large", "two"), ("small", &large), ("conf", "c"), ("key", "d")] {
-        for args in [["deploy", "--ack=1"], ["restart", "web"]] {
+        for args in [["deploy", "--ack=all"], ["restart", "web"]] {
             let output = run(&args);
             assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
         }
@@ -467,11 +470,12 @@ fn restart_after_an_edit_of_a_mounted_file_is_refused() {
         assert_eq!(refused.status.code(), Some(1), "{name}");
         assert!(text(&refused.stderr).contains(&format!("{name} changed since the deploy")), "{refused:?}");
         assert!(run(&["restart", "web", "--keep-files"]).status.success());
+        assert!(run_at(0, &["restart", "web", "--ack=all"]).status.success(), "{name}");
     }
 
     // A deploy of other content makes this checkout stale.
     write("newer.yaml", "configs: {conf: {file: ./key}}");
-    assert!(run(&["deploy", "-f", "compose.yaml", "-f", "newer.yaml"]).status.success());
+    assert!(run(&["deploy", "-f", "compose.yaml", "-f", "newer.yaml", "--ack=all"]).status.success());
     let restarted = run(&["restart", "shop"]);
     assert!(restarted.status.success(), "{restarted:?}");
     assert!(text(&restarted.stderr).contains("the cluster keeps its other version of"), "{restarted:?}");

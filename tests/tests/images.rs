@@ -183,7 +183,8 @@ fn large_folder_was_shipped(host: &Host) {
     let lines = host.docker(&["exec", &web, "grep", "-c", "hello", "/html/pages/index.html"]).expect("the page");
     assert_eq!(lines.trim(), PAGE_LINES.to_string());
     let mounts = host.docker(&["inspect", "--format", "{{json .Mounts}}", &web]).expect("its mounts");
-    assert!(mounts.contains("/shipments/"), "{mounts}");
+    let is_own = mounts.contains(r#"/html","Destination"#);
+    assert!(is_own == (host.name == "h2") && is_own != mounts.contains("/shipments/"), "{mounts}");
 }
 
 fn small_change_moves_only_its_layer(hosts: &[Host], project: &Path) {

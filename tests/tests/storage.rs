@@ -11,6 +11,7 @@ mod move_in;
 mod moves;
 mod old_images;
 mod one_offs;
+mod originals;
 mod pauses;
 mod power;
 mod refused_release;
@@ -137,6 +138,8 @@ fn folder_is_created_has_one_home_and_is_never_deleted() {
 fn deploy_replaces_files_but_keeps_one_that_its_container_changed() {
     let Some(shop) = Shop::start("deploy_replaces_files_but_keeps_one_that_its_container_changed") else { return };
     shop.write(&[("web", "'./nginx.conf:/etc/nginx.conf:ro', './app.yml:/app.yml'")], "");
+    // The node that deploys would mount the files themselves.
+    shop.run_ok(&["node", "cordon", "n1"]);
     let deploy = |version: &str| {
         ["nginx.conf", "app.yml"].iter().for_each(|name| shop.put(name, version));
         shop.run_ok(&["deploy", "--wait"])

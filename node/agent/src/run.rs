@@ -114,6 +114,7 @@ pub(crate) struct Agent {
     pub(crate) backup_turns: Arc<crate::data::backup::Turns>,
     pub(crate) backup_traffic: Arc<crate::data::backup::Traffic>,
     pub(crate) transfers: Transfers,
+    pub(crate) originals: crate::data::originals::publish::Originals,
     /// For tasks that report back to the loop.
     pub(crate) own_handle: AgentHandle,
     pulse: Arc<Pulse>,
@@ -155,6 +156,7 @@ impl Agent {
             logins: Logins::default(),
             backup_turns: Arc::default(),
             backup_traffic: Arc::default(),
+            originals: Default::default(),
             node,
             net,
             disk,

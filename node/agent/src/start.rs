@@ -230,6 +230,7 @@ async fn agent(
     let https = tokio::spawn(crate::http::maintain(&agent, handle.clone()));
     let copies = tokio::spawn(agent.copier().maintain());
     let backups = tokio::spawn(agent.backups().maintain());
+    let originals = tokio::spawn(crate::data::originals::maintain(&agent));
     let usage = tokio::spawn(crate::usage::measure(&agent, settings.data_dir.clone()));
     let faults = tokio::spawn(crate::faults::publish(&agent));
     let exposure = tokio::spawn(crate::exposure::learn(&agent, at.ip()));
@@ -258,8 +259,7 @@ async fn agent(
     for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, copies, backups, usage] {
         task.abort();
     }
-    faults.abort();
-    exposure.abort();
+    [faults, exposure, originals].iter().for_each(tokio::task::JoinHandle::abort);
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere, past.standing).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.

@@ -270,6 +270,9 @@ pub struct ShippedFileRow {
     pub deployed_ms: u64,
     /// True for a config or a secret, false for an entry of `volumes`.
     pub is_declared: bool,
+    /// True if it comes from the host of the answering node, whose edits reach the containers without a deploy.
+    #[serde(default)]
+    pub is_followed: bool,
     /// The path on the host that deployed it. For a config or a secret, the path in the container.
     pub path: String,
     /// A hash of the deployed content.

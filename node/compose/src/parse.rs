@@ -79,6 +79,8 @@ pub struct Project {
     pub builds: BTreeMap<ServiceName, Build>,
     /// The external secrets and configs that services mount, by the key that a warning about each has.
     pub externals: BTreeMap<String, ExternalUse>,
+    /// The file of each config or secret that has one, by service and target. A path may be relative.
+    pub declared_files: BTreeMap<(ServiceName, String), String>,
     /// The variables that Docker Compose would rewrite. Their warnings are not in `warnings`: the caller chooses one.
     pub unquoted: Vec<UnquotedVariable>,
     /// The labels of each service that its key `labels` lacks, so that Docker Compose gives them to no container: those
@@ -141,6 +143,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
             Ok(Project {
                 externals: external::find_uses(&root, &services),
+                declared_files: external::find_files(&root, &services),
                 added_labels: fields::find_added_labels(&root, &services),
                 name,
                 folder,

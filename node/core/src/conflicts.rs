@@ -121,6 +121,8 @@ impl Subject {
             DesiredKind::FloatingAddress | DesiredKind::PublicZone | DesiredKind::Protection | DesiredKind::OldData => {
                 None
             }
+            // Only the original's node writes a content, and it repeats one that was deleted.
+            DesiredKind::OriginalContent => None,
             // The service's own register decides whether it runs.
             DesiredKind::Stopped => None,
             // Both writes have deployed the revision, so either is true.

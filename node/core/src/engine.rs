@@ -23,6 +23,7 @@ mod network;
 pub(crate) mod nodes;
 mod notices;
 mod notify;
+mod originals;
 mod rollouts;
 mod starts;
 mod updates;
@@ -42,6 +43,7 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 use nodes::leave::Leaving;
+pub use originals::WantedFiles;
 
 use crate::allocation::past::Past;
 use crate::allocation::{OwnAllocations, earliest};

@@ -83,7 +83,7 @@ pub mod view;
 pub use boot::Base;
 pub use counts::Counts;
 pub use dunlin_placement::TOGETHER;
-pub use engine::Node;
+pub use engine::{Node, WantedFiles};
 pub use forecast::host_paths::NeededPaths;
 pub use forecast::images::NeededImages;
 pub use forecast::journals::LoneMount;

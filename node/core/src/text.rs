@@ -76,6 +76,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(SiteCertificate | CertificateOrder) => format!("certificate {key}"),
         Some(Incident) => format!("incident {key}"),
         Some(FloatingAddress) => format!("floating address {key}"),
+        Some(OriginalContent) => "the content of a mounted file".to_string(),
         Some(PublicZone) => "the public zone".to_string(),
         Some(DataMove) => format!("move {}", hex(&id.key)),
         Some(DataGroup) => format!("group of data {}", hex(&id.key)),

@@ -4,7 +4,8 @@
 //! digest.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufReader, BufWriter, Read, Seek as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
@@ -12,12 +13,28 @@ use flate2::bufread::GzDecoder;
 use tar::{EntryType, Header};
 
 use crate::archive::{compress, create_nameless};
+use crate::blobs::INCOMING;
 use crate::digest::Hasher;
 use crate::{Descriptor, Digest, Manifest, Store, StoreError};
 
 const ROOT: &str = "root";
 /// The bytes that an archive entry needs besides its content: the header plus the average padding.
 const ENTRY_COST: u64 = 1_024;
+
+/// A way to open a file for reading.
+pub type OpenFile = fn(&Path) -> io::Result<File>;
+
+/// Opens a file whose absolute path has no links.
+///
+/// # Errors
+/// It cannot be opened, or somebody has put a link into the path meanwhile.
+pub fn open_resolved(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    if fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))? != path {
+        return Err(io::Error::other(format!("{} was replaced while it was read", path.display())));
+    }
+    Ok(file)
+}
 
 /// A file or folder that is ready for upload.
 #[derive(Debug)]
@@ -38,10 +55,14 @@ impl Packed {
     /// # Errors
     /// A file or folder cannot be read, or `scratch` cannot be written.
     pub fn new(root: &Path, max_bytes: u64, scratch: &Path) -> io::Result<Option<Self>> {
+        Self::pack(root, max_bytes, scratch, |path| File::open(path))
+    }
+
+    fn pack(root: &Path, max_bytes: u64, scratch: &Path, open: OpenFile) -> io::Result<Option<Self>> {
         let Some(entries) = list(root, max_bytes)? else { return Ok(None) };
         let mut builder = tar::Builder::new(BufWriter::new(create_nameless(scratch)?));
         for (name, path, metadata) in entries {
-            append(&mut builder, &name, &path, &metadata)?;
+            append(&mut builder, &name, &path, &metadata, open)?;
         }
         let mut plain = builder.into_inner()?.into_inner()?;
         let mut layer = create_nameless(scratch)?;
@@ -61,6 +82,26 @@ impl Packed {
     pub fn layer(&self) -> impl Read {
         &self.layer
     }
+}
+
+/// Packs the file or folder at `root` into a store, and returns the digest of its manifest. Returns `None` where
+/// [`Packed::new`] does. The path of `root` must have no links.
+///
+/// # Errors
+/// A file or folder cannot be read, or the store's disk is nearly full or fails.
+pub fn store_files(store: &Store, root: &Path, max_bytes: u64) -> Result<Option<Digest>, StoreError> {
+    let mut writer = store.create_blob(0)?;
+    let Some(packed) = Packed::pack(root, max_bytes, &store.root.join(INCOMING), open_resolved)? else {
+        return Ok(None);
+    };
+    let mut layer = BufReader::with_capacity(1 << 16, packed.layer());
+    while let piece @ [_, ..] = layer.fill_buf()? {
+        writer.append(piece)?;
+        let length = piece.len();
+        layer.consume(length);
+    }
+    let manifest = Manifest::write(&store.put(packed.config.as_bytes())?, &[writer.commit(None)?]);
+    Ok(Some(store.put(&manifest)?.digest))
 }
 
 /// Lists each entry's name in the archive, path and metadata. A folder comes before its entries.
@@ -91,7 +132,13 @@ fn list(root: &Path, max_bytes: u64) -> io::Result<Option<Vec<(PathBuf, PathBuf,
     Ok(Some(entries))
 }
 
-fn append(builder: &mut tar::Builder<impl io::Write>, name: &Path, path: &Path, metadata: &Metadata) -> io::Result<()> {
+fn append(
+    builder: &mut tar::Builder<impl io::Write>,
+    name: &Path,
+    path: &Path,
+    metadata: &Metadata,
+    open: OpenFile,
+) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_uid(metadata.uid().into());
     header.set_gid(metadata.gid().into());
@@ -107,7 +154,7 @@ fn append(builder: &mut tar::Builder<impl io::Write>, name: &Path, path: &Path, 
     }
     header.set_entry_type(EntryType::Regular);
     header.set_size(metadata.len());
-    let mut content = File::open(path)?.take(metadata.len());
+    let mut content = open(path)?.take(metadata.len());
     builder.append_data(&mut header, name, &mut content)?;
     if content.limit() == 0 {
         Ok(())

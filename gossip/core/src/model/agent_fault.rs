@@ -49,6 +49,10 @@ impl FaultKind {
     pub const SUBNET_BLOCKED: Self = Self(18);
     /// Containers that the cluster has not started mount a stack's data for writing. The subject is the data's name.
     pub const FOREIGN_WRITER: Self = Self(19);
+    /// Edits of a mounted file on the node's host do not reach its copies. The subject is its path.
+    pub const FILE_NOT_SENT: Self = Self(20);
+    /// A running container cannot get the new content of a mounted file. The subject is its replica.
+    pub const FILE_NOT_UPDATED: Self = Self(21);
 }
 
 /// One lasting fault in a node's header.

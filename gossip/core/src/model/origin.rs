@@ -1,7 +1,9 @@
 //! Where a stack was deployed from.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
+use super::Original;
 use crate::id::NodeId;
 
 /// The project directory of a stack's last deploy.
@@ -15,4 +17,6 @@ pub struct Origin {
     pub moved_in_on: Option<NodeId>,
     /// True if the stack was deployed while the cluster had sites. Only then does a cloud's NAT restrict its ports.
     pub knows_sites: bool,
+    /// The files on nodes that its shipped content follows. They take [`MAX_SPEC`](crate::limits::MAX_SPEC) at most.
+    pub originals: Vec<Original>,
 }

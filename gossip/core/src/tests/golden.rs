@@ -375,10 +375,23 @@ fn rollouts_and_failures_keep_their_bytes() {
 
 #[test]
 fn origin_of_a_stack_keeps_its_bytes() {
-    let origin = Origin { node: NODE, folder: "/srv".into(), moved_in_on: None, knows_sites: false };
+    use crate::model::{MountAccess, Original, OriginalUse};
+
+    let origin = Origin { node: NODE, folder: "/srv".into(), moved_in_on: None, knows_sites: false, originals: vec![] };
     golden(&origin, "11111111111111111111111111111111042f737276");
     extends(&origin, &[], |it| it.moved_in_on = Some(NODE), "eeeeef0101110111111111111111111111111111111111");
     extends(&origin, &[], |it| it.knows_sites = true, "eeeeef01020101");
+
+    let mount = |access| OriginalUse::Mount { source: "/b".into(), access };
+    golden(
+        &[MountAccess::ReadOnly, MountAccess::Writable, MountAccess::Public].map(mount),
+        "00022f620000022f620100022f6202",
+    );
+    let usage =
+        OriginalUse::Declared { service: ServiceName::new("c").unwrap(), target: "/d".into(), deployed: vec![7] };
+    let original = Original { node: NODE, path: "/a".into(), usage };
+    let bytes = "eeeeef01031c0111111111111111111111111111111111022f61010163022f640107";
+    extends(&origin, &[], |it| it.originals = vec![original.clone()], bytes);
 }
 
 #[test]

@@ -18,14 +18,16 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::{Class, DeclaredVersion, RecordId, codec};
+use crate::hash::hash64;
 use crate::id::NodeId;
 use crate::model::{
     Accepted, AccessSettings, AddressClaim, AllocId, Allocation, AuditEntry, BackupStatus, BackupTarget,
     CertificateOrder, Credential, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident, MoveId,
-    MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, PoolChoice, Promised,
-    Protection, Provenance, PublicZone, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId, Rollout, RosterEntry,
-    RouteSettings, Service, ServiceKey, SiteCertificate, Sizing, SlotResult, StackManifest, StackName, StackUpdate,
-    Stopped, StoredSecret, Succession, Token, TokenId, UpdateId, User, Verdict, VolumeName, VoterList, Wave,
+    MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, OriginalContent,
+    PoolChoice, Promised, Protection, Provenance, PublicZone, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId,
+    Rollout, RosterEntry, RouteSettings, Service, ServiceKey, SiteCertificate, Sizing, SlotResult, StackManifest,
+    StackName, StackUpdate, Stopped, StoredSecret, Succession, Token, TokenId, UpdateId, User, Verdict, VolumeName,
+    VoterList, Wave,
 };
 use crate::state::AwayReport;
 use crate::state::hours::{Hours, Settled};
@@ -127,6 +129,9 @@ declare_kinds! {
         /// A public name that follows the healthy entries. One register has the delegated zone, and one the hook.
         PUBLIC_ZONE = 146, PublicZone(PublicZone),
             public_zone(has_hook: bool) => if has_hook { "hook" } else { "zone" };
+        /// The newest content of a file on a node's host that shipped copies follow.
+        ORIGINAL_CONTENT = 147, OriginalContent(OriginalContent),
+            original_content(node: NodeId, path: &str) => key_of_writer(node, &hash64(path.as_bytes()).to_be_bytes());
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -197,6 +202,7 @@ impl DesiredKind {
             | Self::Finish
             | Self::Volume
             | Self::Origin
+            | Self::OriginalContent
             | Self::Provenance
             | Self::NetworkPools
             | Self::VirtualAddress
@@ -256,6 +262,14 @@ mod tests {
         assert_eq!(hex(&codec::encode(&PublicZone { name: "a".into(), hook: Some("b".into()) })), "0161010162");
         assert_eq!(&*RecordId::public_zone(false).key, &b"zone"[..]);
         assert_eq!(&*RecordId::public_zone(true).key, &b"hook"[..]);
+    }
+
+    #[test]
+    fn bytes_of_an_originals_content_stay_the_same() {
+        let node = NodeId([0x11; 16]);
+        let content = OriginalContent { node, path: "/a".into(), tree: crate::model::FileTree::stored("r".into()) };
+        assert_eq!(hex(&codec::encode(&content)), "11111111111111111111111111111111022f610100030172000000");
+        assert_eq!(&*RecordId::original_content(node, "/a").key, [&node.0[..], &hash64(b"/a").to_be_bytes()].concat());
     }
 
     #[test]

@@ -12,6 +12,7 @@ use dunlin_core::contract::{
     AccessRejection, Ack, DeployOptions, MoveIn, Rejection, Request, SecretRejection, ServiceRejection,
 };
 use dunlin_core::data::deploy::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
+use dunlin_core::data::originals::OriginalsPlan;
 use dunlin_core::engines::{Inquiry, Report, find_gaps};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::jobs::one_off;
@@ -31,7 +32,7 @@ use super::caller::Caller;
 use super::context::{Context, write_timeout};
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
-use super::{definitions, digests, secrets, unnamed};
+use super::{definitions, digests, originals, secrets, unnamed};
 use crate::data::survey;
 use crate::engines::{ENGINE, SURVEY_TIMEOUT};
 use crate::secrets::Matched;
@@ -80,9 +81,10 @@ pub(super) async fn plan_project(
     let digests::Pinned { mut warnings, kept, followers } =
         digests::pin(context, by, &stack, &mut services, &pulls, &required_pulls, &reused_builds).await?;
     warnings.extend(survey_engines(context, &services).await?);
-    let (mut decided, unnamed) = decide(context, by, &stack, services, paths, &options, moving_in.is_some()).await?;
+    let (mut decided, files, unnamed) =
+        decide(context, by, &stack, services, paths, &options, moving_in.is_some()).await?;
     digests::keep_found_images(context, &stack, &mut decided, followers).await?;
-    let image_notes = approve_uploads(context, &stack, &decided, kept).await?;
+    let image_notes = approve_uploads(context, &stack, &decided, &files, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let changed = definitions::find_changed(context, &stack, &decided.services, &policies).await?;
     let predict = move |node: &Node| forecast(node, &stack, &decided, &policies, &options, moving_in.as_ref());
@@ -90,6 +92,7 @@ pub(super) async fn plan_project(
     plan.changed = changed;
     plan.warnings.extend(warnings);
     plan.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
+    plan.notes.extend(files.notes);
     plan.notes.extend(protection_notes);
     plan.notes.extend(image_notes);
     plan.notes.extend(unnamed.into_iter().flat_map(|row| row.notes));
@@ -101,6 +104,7 @@ async fn approve_uploads(
     context: &Context,
     stack: &StackName,
     decided: &Decided,
+    files: &OriginalsPlan,
     kept: BTreeMap<ServiceName, StoredImage>,
 ) -> Result<Vec<String>, Rejection> {
     if kept.is_empty() {
@@ -109,7 +113,8 @@ async fn approve_uploads(
     let notes = kept.iter().map(|(name, image)| format!("{stack}/{name} keeps the image {}", image.name)).collect();
     let stack = stack.clone();
     let services = decided.services.clone();
-    context.handle.read(move |node| check_kept_uploads(node.view(), &stack, &services, &kept)).await??;
+    let originals = files.originals.clone();
+    context.handle.read(move |node| check_kept_uploads(node.view(), &stack, &services, &kept, &originals)).await??;
     Ok(notes)
 }
 
@@ -157,7 +162,7 @@ async fn deploy_services(mut call: ApiCall<DeployServices>) -> Result<WrittenBod
 async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejection> {
     let RunServiceBody { service, name, project } = call.read_body().await?;
     let ApiCall { context, by, .. } = &call;
-    let Prepared { mut body, findings } = prepare(context, by, project, Some(&[service.clone()].into())).await?;
+    let Prepared { mut body, findings, .. } = prepare(context, by, project, Some(&[service.clone()].into())).await?;
     let stack = deployable_stack(&body.stack)?;
     let missing = ServiceRejection::NoSuchService { name: service.to_string() };
     let decided = body.services.remove(&service).ok_or(missing)?;
@@ -174,13 +179,14 @@ async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejec
 }
 
 async fn submit_deploy(context: &Context, by: &Caller, prepared: Prepared) -> Result<WrittenBody, Rejection> {
-    let Prepared { body, findings } = prepared;
+    let Prepared { body, findings, restarts } = prepared;
     let DeployBody { stack, services, policies, waves, options, ack, timeout_ms, .. } = body;
     let stack = deployable_stack(&stack)?;
     let changed = definitions::find_changed(context, &stack, &services, &policies).await?;
     let request =
         Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
-    let written = context.submit(by, request).await?;
+    let mut written = context.submit(by, request).await?;
+    originals::restart(context, by, restarts, timeout_ms, &mut written).await;
     Ok(WrittenBody { changed, ..findings.add_to(context, by, written).await })
 }
 
@@ -188,6 +194,8 @@ async fn submit_deploy(context: &Context, by: &Caller, prepared: Prepared) -> Re
 struct Prepared {
     body: DeployBody,
     findings: Findings,
+    /// The services that have to restart afterwards, because they mount another original.
+    restarts: BTreeSet<ServiceKey>,
 }
 
 /// The results of [`prepare`] that matter once the deploy is written.
@@ -238,9 +246,10 @@ async fn prepare(
         digests::pin(context, by, &stack, services, pulls, required_pulls, reused_builds).await?;
     warnings.extend(survey_engines(context, services).await?);
     services.extend(others);
-    let (mut decided, mut unnamed) = decide(context, by, &stack, take(services), take(paths), options, false).await?;
+    let (mut decided, files, mut unnamed) =
+        decide(context, by, &stack, take(services), take(paths), options, false).await?;
     digests::keep_found_images(context, &stack, &mut decided, followers).await?;
-    let image_notes = approve_uploads(context, &stack, &decided, kept).await?;
+    let image_notes = approve_uploads(context, &stack, &decided, &files, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, options).await?;
     let mut notes: Vec<String> = decided.remarks().collect();
     if !decided.homes.is_empty() || !decided.detached.is_empty() || ask::may_have_notes(&stack, &decided.services) {
@@ -252,6 +261,7 @@ async fn prepare(
         let predict = move |node: &Node| forecast(node, &stack, &decided, &policies, &options, None);
         notes = context.handle.read(predict).await??.notes;
     }
+    notes.extend(files.notes);
     notes.extend(protection_notes);
     notes.extend(image_notes);
     let data_warnings = decided.warnings().collect();
@@ -265,12 +275,16 @@ async fn prepare(
     for volume in decided.detached {
         context.submit(by, Request::DetachData { volume }).await?;
     }
+    // Older content of an original would override the content of this deploy.
+    originals::refresh(context, files.originals.clone()).await?;
+    options.originals = Some(files.originals);
     *services = decided.services;
     if let Some(only) = only {
         services.retain(|name, _| only.contains(name));
         unnamed.retain(|row| only.iter().any(|name| row.service == format!("{stack}/{name}")));
     }
-    Ok(Prepared { body, findings: Findings { data_warnings, warnings, notes, unnamed, secrets: matched } })
+    let findings = Findings { data_warnings, warnings, notes, unnamed, secrets: matched };
+    Ok(Prepared { body, findings, restarts: files.restarts })
 }
 
 /// Moves the relative paths of the role `deploy` into their stack's folder, and checks the deploy before any node is
@@ -326,6 +340,7 @@ async fn take_others(
         }
     }
     body.policies.retain(|name, _| only.contains(name));
+    body.options.declared_files.retain(|file| only.contains(&file.service));
     for external in &mut body.externals {
         external.mounts.retain(|(name, _)| only.contains(name));
     }
@@ -364,7 +379,7 @@ async fn decide(
     paths: BTreeMap<String, LocalPath>,
     options: &DeployOptions,
     is_moving_in: bool,
-) -> Result<(Decided, Vec<UnnamedVolumesRow>), Rejection> {
+) -> Result<(Decided, OriginalsPlan, Vec<UnnamedVolumesRow>), Rejection> {
     let mut cluster = context.read_storage(Some(stack.clone())).await?;
     // The storage rules assume that the client's paths are on this node. Over SSH, they are on no node.
     if paths.values().filter_map(|local| local.found.as_ref()).any(paths::is_from_other_machine) {
@@ -381,6 +396,7 @@ async fn decide(
     };
     let services = context.handle.read(resolve).await?;
     let changed = unnamed::select_changed(&cluster, &services);
+    let own = originals::identify_own(by, &paths, &options.declared_files).await;
     let mut deploy = Deploy::new(stack.clone(), services, paths, options, &cluster);
     let survey = async {
         let Some(inquiry) = deploy.inquiry(&cluster) else { return Survey::new() };
@@ -395,10 +411,13 @@ async fn decide(
     if by.grant.is_admin() {
         survey::fetch_contents(context.me, &context.net, &mut deploy, &cluster, &survey).await;
     }
+    let mut found = deploy.list_originals(&cluster, &survey, &own);
+    found.extend(originals::list_declared(context.me, &options.declared_files, &own));
     let refuse = |obstacles: Vec<_>| Rejection::Several(obstacles.iter().map(Rejection::from).collect());
     let decided = deploy.decide(&cluster, &survey).map_err(refuse)?;
     check_found(&by.grant, stack, &decided.homes)?;
-    Ok((decided, unnamed))
+    let files = originals::plan(context, stack, &decided.services, options, found).await?;
+    Ok((decided, files, unnamed))
 }
 
 /// Gives the file's levels of protection to the data that its services really get, and returns the notes on copies.

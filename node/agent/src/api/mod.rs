@@ -34,6 +34,7 @@ mod moves;
 mod network;
 mod nodes;
 mod notify;
+mod originals;
 mod registries;
 mod router;
 mod secrets;

@@ -18,14 +18,14 @@ use dunlin_core::query::{self, ask};
 use dunlin_core::requests::access::check_stack;
 use dunlin_core::requests::rollback::preview_undo;
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{Purpose, ServiceKey, ServiceName};
+use dunlin_gossip::model::{OriginalUse, Purpose, ServiceKey, ServiceName};
 
 use super::answer::{self, Answer};
 use super::caller::Caller;
 use super::context::{Context, write_timeout};
 use super::definitions::describe_reversal;
-use super::lookup;
 use super::router::{self, ApiCall, Router};
+use super::{lookup, originals};
 use crate::access::generate_bytes;
 use crate::run::call::Listing;
 use crate::run::read;
@@ -98,6 +98,7 @@ async fn add_service(mut call: ApiCall<AddService>) -> Result<WrittenBody, Rejec
 
 async fn run_now(call: ApiCall<RunNow>) -> Result<WrittenBody, Rejection> {
     let key = call.context.find_service(&call.by, call.params.service.clone()).await?;
+    originals::refresh_services(&call.context, &[key.clone()].into()).await?;
     let nonce = u32::from_be_bytes(generate_bytes()?);
     let (service, job) =
         call.context.handle.read(move |node| one_off::make_extra_run(node.view(), &key, nonce)).await??;
@@ -132,6 +133,7 @@ async fn stop(mut call: ApiCall<StopServices>) -> Result<WrittenBody, Rejection>
 async fn start(mut call: ApiCall<StartServices>) -> Result<WrittenBody, Rejection> {
     let StartBody { services, ack, timeout_ms } = call.read_body().await?;
     let services = find_services(&call.context, call.by.clone(), services).await?;
+    originals::refresh_services(&call.context, &services).await?;
     call.submit(Request::Switch { services, power: Power::On, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
@@ -145,6 +147,7 @@ async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Reject
     let services =
         call.context.handle.read(move |node| lookup::services_to_restart(node, &by.grant, &services)).await??;
     let names = services.iter().map(ToString::to_string).collect();
+    originals::refresh_services(&call.context, &services).await?;
     let written = call.submit(Request::Restart { services, ack, timeout: write_timeout(timeout_ms) }).await?;
     Ok(Restarted { services: names, written })
 }
@@ -166,6 +169,13 @@ fn shipped_files_of(node: &Node, key: &ServiceKey) -> Vec<ShippedFileRow> {
     let deployed = view.stacks().get(&key.stack).map_or(current.hlc, |(_, manifest)| manifest.deployed);
     let base = ShippedFileRow { service: key.to_string(), deployed_ms: deployed.wall().0, ..ShippedFileRow::default() };
     let workload = &current.service.spec.workload;
+    let is_followed = |path: &str| {
+        let mut own = view.originals_of(key, &current.service.spec).filter(|original| original.node == view.me());
+        own.any(|original| match &original.usage {
+            OriginalUse::Mount { source, .. } => source == path,
+            OriginalUse::Declared { target, .. } => target == path,
+        })
+    };
     let mut rows = Vec::new();
     for shipment in workload.shipments() {
         if shipment.purpose == Purpose::Copy {
@@ -174,13 +184,15 @@ fn shipped_files_of(node: &Node, key: &ServiceKey) -> Vec<ShippedFileRow> {
                 path: shipment.source.clone(),
                 digest: shipment.tree.digest(),
                 is_stored,
+                is_followed: is_followed(&shipment.source),
                 ..base.clone()
             });
         }
     }
     for file in workload.files() {
         let digest = hash64(&file.content.0);
-        rows.push(ShippedFileRow { path: file.target.clone(), digest, is_declared: true, ..base.clone() });
+        let is_followed = is_followed(&file.target);
+        rows.push(ShippedFileRow { path: file.target.clone(), digest, is_declared: true, is_followed, ..base.clone() });
     }
     rows
 }

@@ -4,5 +4,6 @@
 pub(crate) mod backup;
 pub(crate) mod copies;
 pub(crate) mod horizon;
+pub(crate) mod originals;
 pub(crate) mod survey;
 pub(crate) mod work_dirs;

@@ -12,6 +12,7 @@ use dunlin_peer::Router;
 use super::exec_events::ExecRequest;
 use super::{Agent, samples};
 use crate::data::copies::{host_paths, peers as copies, rollbacks};
+use crate::data::originals::publish;
 use crate::data::{backup, survey};
 use crate::http::requests;
 use crate::identity::separate;
@@ -110,6 +111,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
         ready(())
     });
     router.answer(&survey::PATH_CONTENT, |_, path| survey::read_content(path));
+    router.answer(&publish::PUBLISH, |agent, paths| agent.publisher().publish_now(paths));
     router.answer(&survey::DATABASES, |_, paths| survey::select_databases(paths));
     router.answer(&copies::MISSING_PATHS, |_, paths| host_paths::list_missing(paths));
     router.answer(&copies::BARE_MOUNT_POINT, |_, mount_points| host_paths::find_bare_mount_point(mount_points));
@@ -226,6 +228,8 @@ mod tests {
             r#"{"path-content":"/a"}"#,
             r#"[{"path":"","kind":{"File":"61"},"uid":0,"gid":0,"mode":420}]"#,
         );
+        let paths = r#"{"publish-originals":{"/a":"public","/b":"stored","/c":"small-file"}}"#;
+        golden.check_query(&publish::PUBLISH, paths, "null");
         golden.check_query(&survey::DATABASES, r#"{"databases":["/a","/b"]}"#, r#"["/b"]"#);
         golden.check_query(&copies::INSPECT_IMAGES, r#"{"inspect-images":["a","b"]}"#, r#"{"a":"arm64"}"#);
         golden.check_query(&copies::MISSING_PATHS, r#"{"missing-paths":["/a","/b"]}"#, r#"["/b"]"#);

@@ -33,7 +33,7 @@ pub(crate) struct Restart {
     pub(crate) wait: bool,
     /// Restart with the deployed files, although a mounted file, config or secret here was edited since
     ///
-    /// A restart sends no files. Without this option, it exits with 1 in that case: `dunlin deploy` applies the change.
+    /// Without this option, such an edit makes it exit with 1, unless the stack was deployed on this node.
     #[arg(long)]
     pub(crate) keep_files: bool,
     #[command(flatten)]

@@ -147,6 +147,7 @@ pub(super) fn build_body(
         stack,
         paths: local_paths::read(&project, push_to)?,
         options: DeployOptions {
+            declared_files: local_paths::list_declared(&project),
             folder,
             replace: source.replace,
             keep_replicas: project.without_count,

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use dunlin_compose::Project;
+use dunlin_core::contract::paths::DeclaredFile;
 use dunlin_core::data::deploy::{Kind, LocalPath};
 use dunlin_core::view::mounts::{is_within, normalize};
 use dunlin_drivers::paths;
 use dunlin_gossip::limits::MAX_SPEC;
-use dunlin_gossip::model::MountSource;
+use dunlin_gossip::model::{MountSource, ServiceName};
 use dunlin_gossip::wire::codec;
 
 use super::image;
@@ -57,6 +58,18 @@ pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeM
         paths.insert(path.clone(), LocalPath { usage: *usage, found, tree });
     }
     Ok(paths)
+}
+
+/// The files from which the project's configs and secrets were read.
+pub(super) fn list_declared(project: &Project) -> Vec<DeclaredFile> {
+    let describe = |((service, target), path): (&(ServiceName, String), &String)| {
+        let path = normalize(std::path::absolute(path).ok()?.to_str()?);
+        // A pipe or a terminal gives its content only once, and another process has other files in `/dev/fd`.
+        let is_file = Path::new(&path).is_file() && !is_within(&path, "/dev/fd") && path != "/dev/stdin";
+        let identity = paths::identify(Path::new(&path)).filter(|_| is_file)?;
+        Some(DeclaredFile { service: service.clone(), target: target.clone(), path, identity })
+    };
+    project.declared_files.iter().filter_map(describe).collect()
 }
 
 /// Warns of mounted paths that the user probably means on this machine, although they name paths of the nodes. These

@@ -230,6 +230,8 @@ pub struct ImplicitMounts {
     /// The sources of the shipped files that some service of the stack may write to. The stack's containers on this
     /// node mount one copy of each.
     pub written_files: BTreeSet<String>,
+    /// The sources of the shipments that follow an original. Each has the original's path if this host has it.
+    pub originals: BTreeMap<String, Option<String>>,
     /// The service's [`caches`](dunlin_gossip::model::ServiceSpec::caches).
     pub caches: Vec<String>,
     /// True for a job. Its unnamed volumes end with its allocation.

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -21,7 +22,7 @@ pub struct MoveIn {
 impl MoveIn {
     /// The origin of the stack, if the project moves in on `node`.
     pub(crate) fn origin(&self, node: NodeId) -> Origin {
-        Origin { node, folder: self.folder.clone(), moved_in_on: Some(node), knows_sites: false }
+        Origin { node, folder: self.folder.clone(), moved_in_on: Some(node), knows_sites: false, originals: Vec::new() }
     }
 
     /// The homes of the anonymous volumes, if the project moves in on `node`.

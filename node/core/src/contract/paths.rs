@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use dunlin_gossip::model::{FileTree, FolderOwner};
+use dunlin_gossip::model::{FileTree, FolderOwner, ServiceName};
 use serde::{Deserialize, Serialize};
 
 /// How a Compose file declares a mounted host path.
@@ -25,6 +25,20 @@ pub struct LocalPath {
     pub found: Option<Finding>,
     /// The content. `None` if it is too large or cannot be read completely.
     pub tree: Option<FileTree>,
+}
+
+/// The file on the deploying host from which a service's config or secret was read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct DeclaredFile {
+    /// The service.
+    #[schemars(with = "String")]
+    pub service: ServiceName,
+    /// The path in the container.
+    pub target: String,
+    /// The absolute path on the deploying host.
+    pub path: String,
+    /// Tells whether a node's host has this very file.
+    pub identity: String,
 }
 
 /// A description of a file, folder or named volume that exists on a machine.

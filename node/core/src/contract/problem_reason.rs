@@ -25,6 +25,8 @@ coded_enum! {
         "network-outdated" => NetworkOutdated,
         /// A container lacks its routes into the service network. Restart its service.
         "container-cut-off" => ContainerCutOff,
+        /// Containers have an old version of a mounted file, config or secret. The text says why.
+        "file-stale" => FileStale,
         /// A node's clock is more than five minutes off, so it accepts no writes.
         "clock-wrong" => ClockWrong,
         /// A node skips a record that is damaged on its disk, or that made its agent panic.

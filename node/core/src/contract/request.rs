@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    FloatingAddress, GroupId, Mode, MovedData, NotifyTarget, PointId, ProtectionLevel, RegistryLogin, RevisionId,
-    RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, StoredSecret, Taint, TaintEffect, Token,
-    TokenId, UpdateId, VolumeName, Waves,
+    FileTree, FloatingAddress, GroupId, Mode, MovedData, NotifyTarget, Original, PointId, ProtectionLevel,
+    RegistryLogin, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, StoredSecret,
+    Taint, TaintEffect, Token, TokenId, UpdateId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MoveIn, Rejection};
 use crate::contract::edits::{AccessEdit, BackupEdit, HttpEdit};
+use crate::contract::paths::DeclaredFile;
 use crate::contract::secrets::SecretKey;
 
 /// The prefix of the names that `dunlin run` generates, followed by eight hexadecimal digits. A stack keeps the last
@@ -77,6 +78,12 @@ pub struct DeployOptions {
     #[schemars(with = "BTreeMap<String, String>")]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub protect: BTreeMap<VolumeName, ProtectionLevel>,
+    /// The files from which the configs and secrets were read. If a node's host has one, containers get its edits.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub declared_files: Vec<DeclaredFile>,
+    /// The files on nodes that the stack's shipped content follows. The agent sets it. Without it, they stay.
+    #[serde(skip)]
+    pub originals: Option<Vec<Original>>,
     /// The external values that the services mount. The agent sets it. Without it, a deploy begins no history.
     #[serde(skip)]
     pub externals: Option<Vec<crate::contract::secrets::ExternalUse>>,
@@ -362,6 +369,17 @@ pub enum Request {
     DetachData {
         /// The volume, or the file's path on its node.
         volume: VolumeName,
+    },
+    /// Publishes the newest content of an original, or deletes it.
+    SetOriginalContent {
+        /// The node whose host has the original.
+        node: NodeId,
+        /// The original's path.
+        path: String,
+        /// The content. None deletes it.
+        tree: Option<FileTree>,
+        /// Which nodes must store the write.
+        ack: Ack,
     },
     /// Records that a project moves in from Docker Compose on this node's host. Its deploy follows.
     MoveIn(MoveIn),

@@ -3,6 +3,7 @@
 //! | module | decides |
 //! |---|---|
 //! | [`deploy`] | which paths of a deploy get a home, and which are shipped |
+//! | [`originals`] | which files on nodes the shipped ones follow |
 //! | `homes` | which node is the home of a volume, once replicas run |
 //! | [`standby`] | which node gets the copy of a group, and when the home feeds it |
 //! | [`copies`] | each change that a node makes to a copy that it holds |
@@ -18,6 +19,7 @@ pub mod deploy;
 pub mod failover;
 pub(crate) mod homes;
 pub(crate) mod moves;
+pub mod originals;
 pub mod sharing;
 pub mod standby;
 pub mod updates;

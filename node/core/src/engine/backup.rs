@@ -3,7 +3,9 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{FloatingAddress, ReplicaKey, RouteSettings, ServiceKey, Slot};
+use dunlin_gossip::limits::MAX_SPEC;
+use dunlin_gossip::model::{FloatingAddress, ReplicaKey, RouteSettings, Service, ServiceKey, Slot};
+use dunlin_gossip::wire::codec;
 
 use super::Node;
 use crate::access::users;
@@ -17,6 +19,7 @@ use crate::jobs::one_off::is_unnamed;
 use crate::notify::targets;
 use crate::requests::revisions;
 use crate::text::home_name;
+use crate::view::View;
 use crate::{registries, secrets};
 
 impl ClusterState {
@@ -64,7 +67,7 @@ fn capture_service(node: &Node, key: &ServiceKey) -> Option<SavedService> {
         Some((slot, host_names::read(node.gossip().state(), &replica)?))
     };
     Some(SavedService {
-        service: Encoded(service.clone()),
+        service: Encoded(with_newest_files(view, key, service)),
         policy: revision.policy,
         externals: revision.provenance.map(|provenance| provenance.externals).unwrap_or_default(),
         data: view.reach_of(key, &service.spec),
@@ -72,6 +75,13 @@ fn capture_service(node: &Node, key: &ServiceKey) -> Option<SavedService> {
         has_run: service.mode.cron().is_none() && (view.finished(key).next().is_some() || has_exited),
         host_names: (1..=service.mode.count().unwrap_or(0).max(1)).filter_map(read_host_name).collect(),
     })
+}
+
+/// A service with the newest content of its originals, unless that outgrows a specification.
+fn with_newest_files(view: &View, key: &ServiceKey, service: &Service) -> Service {
+    let mut newest = service.clone();
+    newest.spec.workload = view.with_newest_files(key, &service.spec);
+    if codec::encode(&newest.spec).len() <= MAX_SPEC { newest } else { service.clone() }
 }
 
 fn list_settings(node: &Node) -> Vec<Setting> {

@@ -12,10 +12,12 @@ use crate::network::map;
 use crate::text::node_name;
 
 impl Node {
-    /// A number that changes when a replica starts, stops, or changes its readiness, and when the node has come up.
+    /// A number that changes when a replica starts, stops, or changes its readiness, when the node has come up, and
+    /// when the originals of shipped files change.
     #[must_use]
     pub fn replicas_version(&self) -> u64 {
-        self.view.addressing().map_version + u64::from(!self.view.grace) + u64::from(self.has_come_up())
+        let changes = self.view.addressing().map_version + self.view.contents.version;
+        changes + u64::from(!self.view.grace) + u64::from(self.has_come_up())
     }
 
     /// True if the cluster has address pools. Without them no node builds a map of the service network.

@@ -70,7 +70,7 @@ impl Node {
             attempt: own.attempt,
             replica: own.record.replica.clone(),
             node: self.me,
-            workload: spec.workload.clone(),
+            workload: self.view.with_newest_files(&own.record.replica.service, spec),
             names: names_for_start(self.snapshot(), own),
             labels: spec.labels.clone(),
             check_overrides: spec.check_overrides,

@@ -169,6 +169,7 @@ impl StoreFacts {
             facts.members.insert(*node, Member { name: node_name(view, *node), engine });
         }
         facts.in_use = view.all_revisions().flat_map(|service| needed_by(service)).collect_set();
+        facts.in_use.extend(view.contents.list_stored().filter_map(StoredImage::parse));
         for (name, digest) in view.all_revisions().filter_map(|service| cache::pinned_image(service)) {
             facts.pinned.insert(digest.to_string());
             facts.pinned_names.extend(store_name(name));
@@ -176,7 +177,10 @@ impl StoreFacts {
         let needs = view.services().iter().flat_map(|(key, current)| {
             let pinned = cache::pinned_image(&current.service)
                 .map(|(name, digest)| StoredImage { name: name.to_string(), digest: digest.to_string() });
-            needed_by(&current.service).chain(pinned).map(move |image| (key, current, image))
+            let contents = view.originals_of(key, &current.service.spec).filter_map(|it| view.content_of(it));
+            let newest = contents.filter_map(|(_, content)| StoredImage::parse(content.tree.as_stored()?));
+            let edited = newest.filter(|image| needed_by(&current.service).all(|deployed| deployed != *image));
+            needed_by(&current.service).chain(edited).chain(pinned).map(move |image| (key, current, image))
         });
         for (key, current, image) in needs {
             facts.services.entry(image.digest.clone()).or_default().push(key.to_string());

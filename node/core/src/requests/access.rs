@@ -5,7 +5,9 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{Allocation, Grant, Role, Service, ServiceKey, ServiceName, StackName, VolumeName};
+use dunlin_gossip::model::{
+    Allocation, Grant, Original, Role, Service, ServiceKey, ServiceName, StackName, VolumeName,
+};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, codec};
 
@@ -15,10 +17,13 @@ use crate::access::ownership::{Owners, find_owner};
 use crate::contract::secrets::SecretKey;
 use crate::contract::{AccessRejection, DeployOptions, Rejection, Request, SealedEdit, StackRollback};
 use crate::data::deploy::FoundHome;
+use crate::data::originals::list_mounted;
 use crate::engine::Node;
 use crate::images::stored::StoredImage;
 use crate::secrets;
 use crate::view::View;
+use crate::view::mounts::binds;
+use crate::view::originals::is_written_by;
 
 const NEEDS_ADMIN: AccessRejection = AccessRejection::NeedsRole { needed: Role::Admin };
 
@@ -115,6 +120,13 @@ pub fn check_stack(view: &View, grant: &Grant, stack: &StackName) -> Result<(), 
             if let Some(violation) = list_violations(key, &service.spec, grant).pop() {
                 return refuse(Rejection::from(violation).to_string());
             }
+            // Its container writes to the host's own file, which the host may run.
+            if let Some(Original { path, .. }) =
+                view.originals_of(key, &service.spec).find(|it| is_written_by(it, &service.spec))
+            {
+                let violation = AccessRejection::HostPath { key: key.clone(), path: path.clone() };
+                return refuse(Rejection::from(violation).to_string());
+            }
         }
     }
     Ok(())
@@ -158,6 +170,11 @@ pub fn check_deploy(
     for (name, service) in services {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         errors.extend(list_violations(&key, &service.spec, grant));
+        // The engine would relabel the host's own file.
+        let relabelled = binds(&service.spec).filter(|(_, host, _)| !host.relabel.is_empty()).map(|(path, ..)| path);
+        let is_followed = |path: &str| list_mounted(view, &key, &service.spec).contains_key(path);
+        let relabelled = relabelled.filter(|path| is_followed(path));
+        errors.extend(relabelled.map(|path| AccessRejection::HostPath { key: key.clone(), path }));
         errors.extend(owners.check(&key, service).err());
         errors.extend(folders::check_against_homes(view, stack, &service.spec).err());
     }
@@ -181,6 +198,7 @@ pub fn check_kept_uploads(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     kept: &BTreeMap<ServiceName, StoredImage>,
+    originals: &[Original],
 ) -> Result<(), Rejection> {
     let mut errors = Vec::new();
     for (name, image) in kept {
@@ -199,7 +217,8 @@ pub fn check_kept_uploads(
                 }
             }
         }
-        if !list_violations(&key, &service.spec, &grant).is_empty() {
+        let writes_to_host = originals.iter().any(|original| is_written_by(original, &service.spec));
+        if writes_to_host || !list_violations(&key, &service.spec, &grant).is_empty() {
             errors.push(AccessRejection::UploadOfUser { key, image: image.name.clone() });
         }
     }

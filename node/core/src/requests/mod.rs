@@ -41,7 +41,7 @@ use crate::contract::{
     SealedEdit, StackRejection, TokenRejection, Written,
 };
 use crate::data::moves::orders;
-use crate::data::updates;
+use crate::data::{originals, updates};
 use crate::engine::Node;
 use crate::jobs::one_off;
 use crate::network::{cluster_ports, floating};
@@ -176,6 +176,9 @@ impl Node {
                 self.write_plan(bare, copies::restore_own(self.snapshot(), &volume, &point, &roots, wall)?, now, wall)
             }
             Request::DetachData { volume } => self.write(bare, volumes::detach(view, &volume)?, DEFAULT_ACK, now, wall),
+            Request::SetOriginalContent { node, path, tree, ack } => {
+                self.write(bare, originals::record(node, path, tree), policy(ack, SHORT_TIMEOUT), now, wall)
+            }
             Request::MoveIn(project) => self.write(bare, self.plan_move_in(&project, wall)?, move_in::ACK, now, wall),
             Request::SetNetworkPool { range } => {
                 self.write(bare, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)

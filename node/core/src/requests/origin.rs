@@ -68,9 +68,20 @@ impl Node {
         let last = self.last_origin(stack);
         let mut next = self.view.next_origin(stack, options).or_else(|| last.clone());
         let marks = !self.view.sites().is_empty() && (is_whole || !self.view.stacks().contains_key(stack));
+        let unknown = || Origin {
+            node: self.me,
+            folder: String::new(),
+            moved_in_on: None,
+            knows_sites: false,
+            originals: Vec::new(),
+        };
         if marks || last.as_ref().is_some_and(|origin| origin.knows_sites) {
-            let unknown = Origin { node: self.me, folder: String::new(), moved_in_on: None, knows_sites: true };
-            next = Some(Origin { knows_sites: true, ..next.unwrap_or(unknown) });
+            next.get_or_insert_with(unknown).knows_sites = true;
+        }
+        if let Some(originals) = &options.originals
+            && (next.is_some() || !originals.is_empty())
+        {
+            next.get_or_insert_with(unknown).originals.clone_from(originals);
         }
 
         let changed = next.filter(|new| last.as_ref() != Some(new));
@@ -80,8 +91,12 @@ impl Node {
     /// The batch that deletes a stack's origin. That of a project that has moved in stays, so that `down` and `up` do
     /// not change how it runs.
     pub(crate) fn forget_origin(&self, stack: &StackName) -> Batch {
-        let forgotten = self.last_origin(stack).filter(|origin| origin.moved_in_on.is_none());
-        forgotten.map(|_| (RecordId::origin(stack), None)).into_iter().collect()
+        let value = match self.last_origin(stack) {
+            Some(origin) if origin.moved_in_on.is_none() => None,
+            Some(origin) if !origin.originals.is_empty() => Some(Origin { originals: Vec::new(), ..origin }),
+            Some(_) | None => return Batch::new(),
+        };
+        Batch::from([(RecordId::origin(stack), value.map(|origin| codec::encode(&origin)))])
     }
 
     fn last_origin(&self, stack: &StackName) -> Option<Origin> {

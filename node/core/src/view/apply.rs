@@ -127,13 +127,14 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 36] = [
+const LOADED: [Kind; 37] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
     Kind::FINISH,
     Kind::ROLLOUT,
     Kind::ORIGIN,
+    Kind::ORIGINAL_CONTENT,
     Kind::STOPPED,
     Kind::SIZING,
     Kind::SERVICE,
@@ -294,6 +295,7 @@ impl View {
             | DesiredKind::CertificateOrder => self.apply_http(state, id),
             DesiredKind::PublicZone => self.apply_public_zone(id, record),
             DesiredKind::Origin => self.apply_origin(id, record),
+            DesiredKind::OriginalContent => self.apply_original_content(id, record),
             DesiredKind::Sizing => self.apply_sizing(state, id),
             DesiredKind::Stopped => self.apply_stop(id, record),
             DesiredKind::BackupTarget => self.apply_backup_target(state, id),

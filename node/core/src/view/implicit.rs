@@ -188,9 +188,11 @@ impl View {
         self.implicit.keys().flat_map(|owner| self.services_owning(owner)).collect_set()
     }
 
-    /// The node of each replica that has moved in there, or has an unnamed volume there and is not tied to it.
+    /// The node of each replica that has moved in there, may write to an original there, or has an unnamed volume there
+    /// and is not tied to it.
     pub(super) fn preferred_nodes(&self) -> BTreeMap<ReplicaKey, NodeId> {
         let mut nodes = self.moved_in_replicas();
+        nodes.extend(self.locate_writers_of_originals());
         for owner in self.implicit.keys() {
             if let DataOwner::Volume { replica, .. } = owner
                 && let Some(current) = self.wanted(replica)

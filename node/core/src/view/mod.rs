@@ -26,6 +26,7 @@ pub(crate) mod moves;
 pub(crate) mod network;
 mod node;
 mod orders;
+pub(crate) mod originals;
 mod origins;
 mod peers;
 pub(crate) mod processors;
@@ -112,6 +113,7 @@ pub struct View {
     together: BTreeSet<ServiceKey>,
     /// Where each stack was last deployed from.
     origins: BTreeMap<StackName, Origin>,
+    pub(crate) contents: originals::Contents,
     stops: stops::Stops,
     sizings: BTreeMap<ServiceKey, Arc<Sizing>>,
     moves: Table<MoveId, MoveOrder>,
@@ -178,6 +180,7 @@ impl View {
             with_peers: BTreeSet::new(),
             together: BTreeSet::new(),
             origins: BTreeMap::new(),
+            contents: originals::Contents::default(),
             stops: stops::Stops::default(),
             sizings: BTreeMap::new(),
             moves: Table::default(),

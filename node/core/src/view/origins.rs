@@ -41,6 +41,7 @@ impl View {
             folder: options.folder.clone()?,
             moved_in_on: self.moved_in_on(stack, options),
             knows_sites: self.origins.get(stack).is_some_and(|origin| origin.knows_sites),
+            originals: self.originals_of_stack(stack).to_vec(),
         })
     }
 
@@ -99,6 +100,8 @@ impl View {
 
     fn set_origin(&mut self, stack: StackName, origin: Option<Origin>) {
         let knows_sites = origin.as_ref().is_some_and(|origin| origin.knows_sites);
+        let originals = origin.as_ref().map(|origin| origin.originals.as_slice()).unwrap_or_default();
+        self.contents.version += u64::from(originals != self.originals_of_stack(&stack));
         let before = match origin {
             Some(origin) => self.origins.insert(stack, origin),
             None => self.origins.remove(&stack),

@@ -8,6 +8,7 @@ pub(crate) mod calls;
 pub mod comparison;
 pub(crate) mod configs;
 pub(crate) mod dns;
+mod edits;
 pub(crate) mod engine;
 pub(crate) mod exec;
 mod foreign_writers;

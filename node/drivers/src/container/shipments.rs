@@ -1,7 +1,8 @@
 //! Unpacks the files and folders that are shipped with a spec, and points the container's mounts at them.
 //!
-//! A file that some service may write to gets the stack's copy on this node ([`provide_copy`]). Other files and folders
-//! get a copy in the allocation's directory. A seed fills a host folder once.
+//! The host from which a file or folder comes mounts that original. Elsewhere, a file that some service may write to
+//! gets the stack's copy on this node ([`provide_copy`]), and other files and folders get a copy in the allocation's
+//! directory. A seed fills a host folder once.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write as _};
@@ -14,19 +15,23 @@ use dunlin_core::access::folders;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_core::view::mounts::{is_cache, normalize};
-use dunlin_gossip::model::{
-    DataOwner, EntryKind, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
-};
+use dunlin_gossip::model::{DataOwner, EntryKind, FileTree, Mount, MountSource, Purpose, Shipment, TreeEntry};
 use dunlin_images::files::{self, PackedEntry, PackedKind};
 use dunlin_images::{Digest, Store};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::calls::call;
+use super::edits::{lock_copies, record_version};
 use super::engine::Engine;
 use super::implicit::{Watchlist, provide_copy};
 use super::resolv::set_selinux_label;
+use super::volumes::sees_host;
 use crate::blocking::blocking;
 use crate::files::{AllocDirs, make_private};
 use crate::paths;
+
+/// The folder among a container's files that has a copy for each mount, named after the mount's position.
+pub(super) const SHIPMENTS: &str = "shipments";
 
 impl Engine {
     /// Writes a spec's shipments, and returns the spec with its mounts pointing at them.
@@ -35,6 +40,14 @@ impl Engine {
         let mut spec = spec.clone();
         if spec.workload.shipments().is_empty() {
             return Ok(spec);
+        }
+        // An agent in a container may have files that the engine does not see.
+        if spec.implicit.originals.values().any(Option::is_some)
+            && let Ok(docker) = self.client()
+            && let Ok(info) = call(docker.info()).await
+            && !sees_host(&info).await
+        {
+            spec.implicit.originals.values_mut().for_each(|path| *path = None);
         }
         let store = self.image_store().ok();
         let stored = files_of(&spec.workload).collect::<Vec<_>>();
@@ -65,29 +78,56 @@ fn unpack(dirs: &AllocDirs, watchlist: &Watchlist, store: Option<&Store>, spec: 
         seed_folder(Path::new(&seed.source), &seed.tree).map_err(named)?;
     }
     dirs.make(spec.alloc, spec.attempt)?;
-    let folder = dirs.work(spec.alloc).join("shipments");
+    let work = dirs.work(spec.alloc);
+    let _lock = lock_copies(&work)?;
+    let folder = work.join(SHIPMENTS);
     remove_tree(&folder)?;
     make_private(&folder)?;
-    let original = spec.clone();
+    let deployed = spec.clone();
     for (number, mount) in spec.workload.mounts_mut().iter_mut().enumerate() {
-        let MountSource::Host(host) = &mount.source else { continue };
-        let source = normalize(&host.path);
-        let copied = shipments.iter().find(|shipment| shipment.purpose == Purpose::Copy && shipment.source == source);
-        let Some(shipment) = copied else { continue };
-        let mut path = folder.join(number.to_string());
-        match shipment.tree.as_stored() {
-            Some(reference) => write_stored(store, reference, &path)?,
-            None if may_change(&original, mount, shipment) => {
-                path = provide_copy(watchlist, &original, mount, shipment)?
-            }
-            None => write_tree(&path, &shipment.tree)?,
+        let Some(shipment) = find_copy(&shipments, mount) else { continue };
+        let original = find_original(&deployed, shipment);
+        let path = if may_change(&deployed, mount, shipment) {
+            provide_copy(watchlist, &deployed, mount, shipment, original.filter(|path| path.is_file()))?
+        } else if let Some(original) = original.filter(|_| mount.read_only) {
+            original.to_owned()
+        } else {
+            let copy = folder.join(number.to_string());
+            write_content(store, &shipment.tree, &copy)?;
+            record_version(&copy, &shipment.tree)?;
+            copy
+        };
+
+        let MountSource::Host(host) = &mut mount.source else { continue };
+        // The engine must not create a folder if it does not see the path. A copy has its SELinux label already.
+        host.create = false;
+        if path.starts_with(dirs.data_dir()) {
+            host.relabel.clear();
         }
-        // The copy has its SELinux label already, and must not be created as a folder if the engine does not see it.
-        let propagation = host.propagation.clone();
-        mount.source =
-            MountSource::Host(HostPath { path: path.display().to_string(), propagation, ..HostPath::default() });
+        host.path = path.display().to_string();
     }
     Ok(())
+}
+
+/// The shipment that a mount gets in place of its path.
+pub(super) fn find_copy<'a>(shipments: &'a [Shipment], mount: &Mount) -> Option<&'a Shipment> {
+    let MountSource::Host(host) = &mount.source else { return None };
+    let source = normalize(&host.path);
+    shipments.iter().find(|shipment| shipment.purpose == Purpose::Copy && shipment.source == source)
+}
+
+/// The host's own file or folder from which a shipment comes. None if it is gone: a copy then has its last content.
+fn find_original<'a>(spec: &'a StartSpec, shipment: &Shipment) -> Option<&'a Path> {
+    let path = Path::new(spec.implicit.originals.get(&shipment.source)?.as_ref()?);
+    paths::resolve_original(path).is_ok_and(|resolved| resolved.is_file() || resolved.is_dir()).then_some(path)
+}
+
+/// Writes a shipment's content to a path that does not exist yet.
+pub(super) fn write_content(store: Option<&Store>, tree: &FileTree, root: &Path) -> io::Result<()> {
+    match tree.as_stored() {
+        Some(reference) => write_stored(store, reference, root),
+        None => write_tree(root, tree),
+    }
 }
 
 /// True for the mount of a shipped file whose changes are kept, or have been.
@@ -177,7 +217,7 @@ fn write_entry(path: &Path, entry: &TreeEntry) -> io::Result<()> {
     set_owner_and_mode(path, entry.uid, entry.gid, entry.mode)
 }
 
-fn set_owner_and_mode(path: &Path, uid: u32, gid: u32, mode: u32) -> io::Result<()> {
+pub(super) fn set_owner_and_mode(path: &Path, uid: u32, gid: u32, mode: u32) -> io::Result<()> {
     // Only root can change a file's owner. Under any other agent, the files keep the agent's user.
     let _kept_by_the_agent = lchown(path, Some(uid), Some(gid));
     let kind = fs::symlink_metadata(path)?.file_type();
@@ -190,6 +230,6 @@ fn set_owner_and_mode(path: &Path, uid: u32, gid: u32, mode: u32) -> io::Result<
     fs::set_permissions(path, Permissions::from_mode(mode & 0o777))
 }
 
-fn remove_tree(path: &Path) -> io::Result<()> {
+pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir_all(path))
 }

@@ -86,7 +86,9 @@ fn move_out(host: &Machine, folder: &str) {
         let volume = row["volume"].as_str().unwrap();
         let Some(place) = row["created_for"].as_str() else { continue };
         if place.starts_with('/') {
-            host.run("cp", &[volume, place]).unwrap();
+            if volume != place {
+                host.run("cp", &[volume, place]).unwrap();
+            }
             continue;
         }
         let (replica, target) = place.split_once(':').unwrap();

@@ -19,7 +19,7 @@ record!(StackManifest {
 
 record!(Origin {
     fields { node, folder }
-    extensions { 1 => moved_in_on, 2 => knows_sites }
+    extensions { 1 => moved_in_on, 2 => knows_sites, 3 => originals }
 });
 
 record!(Failure {

@@ -22,6 +22,9 @@ use crate::failure::{Failure, Kind};
 /// A file or folder has other content on this machine, and has changed since the deploy.
 pub(in crate::command) fn refuse_edited(client: &Client, names: &[String]) -> Result<(), Failure> {
     let mut rows = client.get(ListShippedFiles { of: Some(names.join(",")) })?;
+    if client.transport().remote_address().is_none() {
+        rows.retain(|row| !row.is_followed);
+    }
     for row in &mut rows {
         if let Some(local) = find_written_path(&row.path).and_then(|path| std::path::absolute(path).ok()) {
             row.path = normalize(&local.to_string_lossy());

@@ -21,6 +21,7 @@ mod last_deploy;
 mod layout;
 mod notes;
 mod obstacles;
+mod originals;
 mod other_stacks;
 mod paths;
 pub(crate) mod protection;

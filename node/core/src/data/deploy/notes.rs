@@ -224,6 +224,9 @@ fn about_path(rules: &Rules<'_>, path: String, treatment: &Treatment, local: &Lo
 /// The note on a shipped file whose local content does not reach the services, because they have changed their copy.
 fn about_copy(rules: &Rules<'_>, path: String, shipped: &FileTree, local: &LocalPath) -> Option<Note> {
     let copy = rules.changed_file(&path)?;
+    if copy.0 == path && rules.cluster.home_of(&path).is_some_and(|home| home.node == rules.cluster.me) {
+        return None;
+    }
     let was_shipped = rules.before.copies.get(path.as_str()).map(|tree| tree.digest()) == Some(shipped.digest());
     let is_unedited = was_shipped && local.tree.as_ref().map(FileTree::digest) == Some(shipped.digest());
     if rules.deploy.is_switched(&copy.0) {
@@ -412,8 +415,8 @@ impl fmt::Display for Note {
             Self::CopyKept { path } => write!(f, "{path} does not exist here, so the content of the last deploy stays"),
             Self::Fetched { path, node } => write!(
                 f,
-                "{path} is copied from {node}, so changes there need a deploy; to mount each host's own, give the \
-                 mount `x-dunlin: {{shared: true}}`"
+                "{path} is copied from {node}, with each change; to mount each host's own, give the mount \
+                 `x-dunlin: {{shared: true}}`"
             ),
             Self::NotFetched { path } => write!(f, "no host has sent {path}, so the content of the last deploy stays"),
             Self::Withheld { path } => {

@@ -216,7 +216,10 @@ impl<'a> Rules<'a> {
         match kind(local) {
             Some(Kind::File) => true,
             Some(Kind::Folder) => !usage.is_written,
-            Some(Kind::EmptyFolder) => !usage.is_written && self.before.copies.contains_key(path),
+            // A program on the node may fill it later, as with certificates.
+            Some(Kind::EmptyFolder) => {
+                !usage.is_written && (self.before.copies.contains_key(path) || self.is_on_this_node(path, local))
+            }
             // The Compose file was copied without the files beside it.
             None => local.usage.is_beside && self.before.copies.contains_key(path),
             Some(Kind::Special) => false,
@@ -228,6 +231,10 @@ impl<'a> Rules<'a> {
     fn becomes_content(&self, path: &str) -> bool {
         let is_content = |local: &&LocalPath| self.is_content(path, self.usage_of(path), local);
         let Some(local) = self.deploy.paths.get(path).filter(is_content) else { return false };
+        // The host's own file has a home once a container has written to it, and its services keep their revisions.
+        if self.changed_file(path).is_some_and(|file| file.0 == path) {
+            return true;
+        }
         let can_ship = local.tree.is_some() || local.found.is_none();
         let name = VolumeName(path.to_string());
         let home = self.cluster.homes.get(&name);

@@ -21,6 +21,7 @@ use dunlin_gossip::wire::RecordId;
 use super::{HomeUpdate, home_stamp};
 use crate::contract::{DataOrigin, ImplicitMounts, WrittenData};
 use crate::data::deploy::facts::copy_name;
+use crate::data::originals::list_mounted;
 use crate::snapshot::Snapshot;
 use crate::view::View;
 use crate::view::implicit::{has_several_replicas, is_superseded};
@@ -182,6 +183,7 @@ pub(crate) fn mounts_for_start(cluster: Snapshot<'_>, replica: &ReplicaKey, serv
     ImplicitMounts {
         recorded,
         written_files: written_files(view, &replica.service.stack, service),
+        originals: list_mounted(view, &replica.service, &service.spec),
         caches: service.spec.caches.clone(),
         is_job: mode.job().is_some(),
     }

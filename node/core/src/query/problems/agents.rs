@@ -127,6 +127,10 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         FaultKind::CONTAINER_CUT_OFF => {
             of_node(&ProblemReason::ContainerCutOff, &format!("cannot route container {subject:.12} to other services"))
         }
+        FaultKind::FILE_NOT_SENT => of_node(&ProblemReason::FileStale, &format!("edits of {subject} reach no copy")),
+        FaultKind::FILE_NOT_UPDATED => {
+            of_node(&ProblemReason::FileStale, &format!("cannot update a mounted file of {subject}"))
+        }
         FaultKind::CLEANUP_FAILED => of_node(&ProblemReason::CleanupFailed, &format!("cannot remove {subject}")),
         FaultKind::NETWORK_OUTDATED => of_node(&ProblemReason::NetworkOutdated, &format!("cannot use {subject}")),
         FaultKind::SOCKETS_CLOSED => of_node(&ProblemReason::SocketsClosed, "cannot open the cluster's Docker sockets"),

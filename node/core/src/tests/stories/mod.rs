@@ -34,6 +34,7 @@ mod network;
 mod notify;
 mod one_offs;
 mod orders;
+mod originals;
 mod peers;
 mod placement;
 mod ports;

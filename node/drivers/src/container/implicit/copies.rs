@@ -1,7 +1,7 @@
 //! This node's copies of shipped files that containers may write to: `DATA/files/STACK/NAME`.
 //!
-//! All containers of a stack on this node mount the same copy, so they see each other's writes. New content gets a new
-//! copy: dunlin never writes to one that a container has mounted.
+//! All containers of a stack on this node mount the same copy, so they see each other's writes. A deploy's new content
+//! gets a new copy. Only an edit of the file's original is written to a mounted copy, and only while that is unwritten.
 //!
 //! Version 0.2.0 kept a copy for each service, `DATA/files/STACK/SERVICE/NAME`, and listed the hashes of the content
 //! that it wrote there in `NAME,delivered`. Its containers mount hard links to the copy.
@@ -18,16 +18,18 @@ use dunlin_gossip::model::{DataOwner, Mount, ServiceKey, ServiceName, Shipment, 
 use dunlin_gossip::time::Wall;
 
 use super::watchlist::{Content, Entry, Watchlist};
+use crate::container::edits::overwrite;
 use crate::container::shipments::{lock_writes, write_tree};
 use crate::files::{AllocDirs, make_private};
 
 /// Returns the path of the copy that a container mounts for a shipped file. That is the changed file if there is one,
-/// and otherwise a copy with the shipped content.
+/// and otherwise the `original` on this host, or a copy with the shipped content.
 pub(crate) fn provide_copy(
     watchlist: &Watchlist,
     spec: &StartSpec,
     mount: &Mount,
     file: &Shipment,
+    original: Option<&Path>,
 ) -> io::Result<PathBuf> {
     let service = &spec.replica.service;
     let owner = DataOwner::File { stack: service.stack.clone(), source: file.source.clone() };
@@ -40,6 +42,10 @@ pub(crate) fn provide_copy(
             return Err(io::Error::other(format!("{recorded} must be a file")));
         }
     }
+    // A stopped container keeps its mount, so its copy is reused.
+    if spec.implicit.originals.contains_key(&file.source) {
+        update_copies(watchlist, &service.stack, file)?;
+    }
     let _lock = lock_writes();
     let origin = DataOrigin::Owner(owner);
     let earlier = DataOrigin::EarlierCopy(service.clone());
@@ -47,22 +53,61 @@ pub(crate) fn provide_copy(
         entry.origin.as_ref() == Some(&origin)
             || (entry.origin.as_ref() == Some(&earlier) && entry.volume.0.ends_with(&copy_name(&mount.target)))
     })?;
-    copies.retain(|entry| Path::new(&entry.volume.0).is_file());
+    copies.retain(|entry| entry.original.is_none() && Path::new(&entry.volume.0).is_file());
     let content = hash64(file.tree.as_file().unwrap_or_default());
     let changed = copies.iter().find(|entry| entry.check() != Content::Unwritten);
+    if let Some(original) = original.filter(|_| changed.is_none()) {
+        if !mount.read_only {
+            watchlist.watch_original(original, origin, spec.alloc)?;
+        }
+        return Ok(original.to_owned());
+    }
     let found = changed.or_else(|| copies.iter().find(|entry| entry.unwritten == [content])).cloned();
     let entry = match found {
         Some(entry) => entry,
         None => {
             let path = write_copy(&watchlist.dirs, spec, file)?;
             let volume = VolumeName(path.display().to_string());
-            Entry { volume, origin: None, alloc: None, path: Some(path), unwritten: vec![content], since: None }
+            Entry {
+                volume,
+                origin: None,
+                alloc: None,
+                path: Some(path),
+                unwritten: vec![content],
+                since: None,
+                original: None,
+            }
         }
     };
     let path = PathBuf::from(&entry.volume.0);
     let alloc = if mount.read_only { entry.alloc } else { Some(spec.alloc) };
     watchlist.save(Entry { origin: Some(origin), alloc, ..entry })?;
     Ok(path)
+}
+
+/// Gives a stack's unwritten copies of a shipped file its new content.
+pub(crate) fn update_copies(watchlist: &Watchlist, stack: &StackName, file: &Shipment) -> io::Result<()> {
+    let Some(bytes) = file.tree.as_file() else { return Ok(()) };
+    let content = hash64(bytes);
+    let origin = Some(DataOrigin::Owner(DataOwner::File { stack: stack.clone(), source: file.source.clone() }));
+    let _lock = lock_writes();
+    let is_stale = |entry: &Entry| entry.origin == origin && entry.original.is_none() && entry.unwritten != [content];
+    for mut entry in watchlist.select(is_stale)? {
+        let path = PathBuf::from(&entry.volume.0);
+        if !path.is_file() || entry.check() != Content::Unwritten {
+            continue;
+        }
+        // After a crash, either content counts as unwritten.
+        if !entry.unwritten.contains(&content) {
+            entry.unwritten.push(content);
+            watchlist.save(entry.clone())?;
+        }
+        if entry.check() == Content::Unwritten {
+            overwrite(&path, bytes)?;
+            watchlist.save(Entry { unwritten: vec![content], ..entry })?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes a shipped file to a path that no other copy has.
@@ -102,6 +147,7 @@ pub(super) fn find_earlier_copies(dirs: &AllocDirs) -> Vec<Entry> {
                     volume: VolumeName(copy.display().to_string()),
                     origin: Some(origin.clone()),
                     alloc: None,
+                    original: None,
                     path: Some(copy),
                     unwritten: hashes.lines().filter_map(|line| line.parse().ok()).collect(),
                 });

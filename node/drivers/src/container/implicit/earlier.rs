@@ -107,7 +107,7 @@ impl Engine {
             }
             let of_image = path.as_deref().and_then(|path| fingerprint_of_image_files(path, created));
             let unwritten = vec![of_image.unwrap_or(EMPTY)];
-            list.save(Entry { volume, origin, alloc, path, unwritten, since })
+            list.save(Entry { volume, origin, alloc, path, unwritten, since, original: None })
         });
         Ok(saved.await?)
     }

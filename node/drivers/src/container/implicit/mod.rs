@@ -7,18 +7,20 @@
 mod copies;
 mod earlier;
 mod holders;
+mod originals;
 mod unnamed;
 mod watchlist;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::RemoveVolumeOptions;
-pub(crate) use copies::provide_copy;
+pub(crate) use copies::{provide_copy, update_copies};
 use dunlin_core::contract::{DriverEvent, WrittenData};
 use dunlin_gossip::model::{AllocId, VolumeName};
 use holders::Holders;
@@ -117,6 +119,11 @@ impl Engine {
         let Ok(containers) = call(self.list_labelled(&docker, Vec::new())).await else { return false };
         let mounted = mounted_names(&containers);
         for volume in self.implicit.on_watchlist(move |list| list.find_unneeded(&mounted)).await.unwrap_or_default() {
+            // A host's own file is never removed.
+            if volume.is_folder() && !Path::new(&volume.0).starts_with(self.dirs.copies()) {
+                self.implicit.unwatch(volume).await;
+                continue;
+            }
             let is_removed = if volume.is_folder() {
                 let path = volume.0.clone();
                 blocking(move || copies::remove_copy(path.as_ref())).await.unwrap_or_default()

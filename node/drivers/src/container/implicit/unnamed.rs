@@ -89,6 +89,7 @@ impl Engine {
                 return Ok(());
             }
             list.save(Entry {
+                original: None,
                 volume,
                 origin: None,
                 alloc: Some(alloc),
@@ -198,7 +199,7 @@ impl Engine {
                     // Nothing shows who wrote the files of an existing volume, so they count as data.
                     (_, None) => vec![EMPTY],
                 };
-                list.save(Entry { volume, origin, alloc: Some(alloc), path, unwritten, since })
+                list.save(Entry { volume, origin, alloc: Some(alloc), path, unwritten, since, original: None })
             });
             saved.await.map_err(cannot_watch)?;
         }

@@ -1,5 +1,7 @@
 //! The unnamed volumes and copies of shipped files that have no home yet, and the check for writes to them.
 //!
+//! It also has the host's own files that containers mount for writing ([`super::originals`]).
+//!
 //! Each entry is a file in `DATA/watched`, and is on disk before its container starts. All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +23,16 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::copies;
+use super::originals::Writers;
+use crate::container::shipments::lock_writes;
 use crate::files::{AllocDirs, make_private};
 use crate::keeper::record;
 use crate::paths::read_at_most;
 
 /// The [`fingerprint`] of a folder without files.
 pub(super) const EMPTY: u64 = 0;
+/// The ending of an original's entry. Version 0.5.0 must not read that, because it would delete the unwritten file.
+const ORIGINAL: &str = "original";
 /// A volume with more entries counts as written, because checking it would take too long.
 const MAX_ENTRIES: usize = 500_000;
 /// The pause between two checks of an entry, as a multiple of the time that a check takes.
@@ -49,6 +55,9 @@ pub(super) struct Entry {
     pub(super) unwritten: Vec<u64>,
     /// As in [`WrittenData::since`].
     pub(super) since: Option<Wall>,
+    /// Set for a host's own file. It identifies the inode that has the `unwritten` content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) original: Option<u64>,
 }
 
 /// Whether a container has written to a volume or copy.
@@ -97,11 +106,13 @@ pub(crate) struct Watchlist {
     pub(super) dirs: AllocDirs,
     /// `None` until the entries have been read from disk.
     entries: Mutex<Option<Entries>>,
+    /// The writers of the entries that are originals.
+    writers: Mutex<BTreeMap<VolumeName, Writers>>,
 }
 
 impl Watchlist {
     pub(super) const fn new(dirs: AllocDirs) -> Self {
-        Self { dirs, entries: Mutex::new(None) }
+        Self { dirs, entries: Mutex::new(None), writers: Mutex::new(BTreeMap::new()) }
     }
 
     fn with_entries<T>(&self, work: impl FnOnce(&mut Entries) -> io::Result<T>) -> io::Result<T> {
@@ -118,7 +129,8 @@ impl Watchlist {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             files => files?.collect::<io::Result<_>>()?,
         };
-        for path in files.iter().map(fs::DirEntry::path).filter(|path| path.extension().is_some_and(|e| e == "json")) {
+        let is_entry = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "json" || ending == ORIGINAL);
+        for path in files.iter().map(fs::DirEntry::path).filter(is_entry) {
             match serde_json::from_slice(&fs::read(&path)?) {
                 Ok(entry) => entries.push(note_unseen_write(entry)),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "skipping an unreadable file"),
@@ -132,22 +144,59 @@ impl Watchlist {
         self.with_entries(|entries| {
             let folder = self.dirs.watched();
             make_private(&folder)?;
-            record::write(&folder, &file_name(&entry.volume), &entry)?;
+            record::write(&folder, &file_name(&entry), &entry)?;
             fs::File::open(folder)?.sync_all()?;
             entries.insert(entry.volume.clone(), Watched::new(entry));
             Ok(())
         })
     }
 
-    pub(super) fn remove(&self, volume: &VolumeName) -> io::Result<()> {
-        self.with_entries(|entries| {
-            if entries.remove(volume).is_none() {
-                return Ok(());
+    /// Watches a host's own file that an allocation is about to mount for writing.
+    pub(super) fn watch_original(&self, path: &Path, origin: DataOrigin, alloc: AllocId) -> io::Result<()> {
+        let volume = VolumeName(path.display().to_string());
+        let mut writers = self.writers.lock();
+        let path = Some(path.to_owned());
+        let new = Entry { volume, origin: None, alloc: None, path, unwritten: Vec::new(), since: None, original: None };
+        let mut entry = self.find(&new.volume)?.unwrap_or(new);
+        writers.entry(entry.volume.clone()).or_default().check(&mut entry);
+        self.save(Entry { origin: Some(origin), alloc: Some(alloc), original: entry.original.or(Some(0)), ..entry })
+    }
+
+    fn find(&self, volume: &VolumeName) -> io::Result<Option<Entry>> {
+        self.with_entries(|entries| Ok(entries.get(volume).map(|watched| watched.entry.clone())))
+    }
+
+    /// Checks whether a container has written to a volume or file. An edit that comes from a host does not count.
+    fn check(&self, entry: &Entry) -> io::Result<Content> {
+        if entry.original.is_some() {
+            let mut writers = self.writers.lock();
+            let Some(known) = self.find(&entry.volume)? else { return Ok(Content::Unknown) };
+            let mut checked = known.clone();
+            let content = writers.entry(known.volume).or_default().check(&mut checked);
+            if checked.unwritten != known.unwritten || checked.original != known.original {
+                self.save(Entry { since: None, ..checked })?;
             }
-            if volume.is_folder() {
+            return Ok(content);
+        }
+        match entry.check() {
+            // An edit of the original may be on its way into the copy.
+            Content::Written if entry.volume.is_folder() => {
+                let _lock = lock_writes();
+                Ok(self.find(&entry.volume)?.map_or(Content::Unknown, |entry| entry.check()))
+            }
+            content => Ok(content),
+        }
+    }
+
+    pub(super) fn remove(&self, volume: &VolumeName) -> io::Result<()> {
+        let mut writers = self.writers.lock();
+        writers.remove(volume);
+        self.with_entries(|entries| {
+            let Some(Watched { entry, .. }) = entries.remove(volume) else { return Ok(()) };
+            if volume.is_folder() && entry.original.is_none() {
                 copies::forget_earlier_copy(volume.0.as_ref())?;
             }
-            ignore_missing(fs::remove_file(self.dirs.watched().join(file_name(volume))))
+            ignore_missing(fs::remove_file(self.dirs.watched().join(file_name(&entry))))
         })
     }
 
@@ -186,7 +235,7 @@ impl Watchlist {
         for entry in entries {
             let Some(origin) = entry.origin.clone() else { continue };
             let began = Instant::now();
-            let is_written = entry.check() == Content::Written;
+            let is_written = self.check(&entry).is_ok_and(|content| content == Content::Written);
             let now = Instant::now();
             let is_watched = self.with_entries(|entries| {
                 let Some(watched) = entries.get_mut(&entry.volume) else { return Ok(false) };
@@ -206,9 +255,14 @@ impl Watchlist {
 
     /// The volumes and copies that are not mounted and hold no data. `mounted` has the last components of names.
     pub(super) fn find_unneeded(&self, mounted: &BTreeSet<String>) -> io::Result<Vec<VolumeName>> {
-        let is_mounted = |entry: &Entry| entry.volume.0.rsplit('/').next().is_some_and(|name| mounted.contains(name));
-        let unused = self.select_watched(|watched| !is_mounted(&watched.entry))?.into_iter();
-        let unneeded = unused.filter(|entry| entry.origin.is_none() || entry.check() == Content::Unwritten);
+        let is_mounted = |path: &Path| path.file_name().is_some_and(|name| mounted.contains(&*name.to_string_lossy()));
+        let mut unused = self.select(|entry| !is_mounted(entry.volume.0.as_ref()))?;
+        // A host's own file may be a link, which the engine may report by the name of its target.
+        unused
+            .retain(|it| it.original.is_none() || !fs::canonicalize(&it.volume.0).is_ok_and(|path| is_mounted(&path)));
+        let unused = unused.into_iter();
+        let is_unwritten = |entry: &Entry| self.check(entry).is_ok_and(|content| content == Content::Unwritten);
+        let unneeded = unused.filter(|entry| entry.origin.is_none() || is_unwritten(entry));
         Ok(unneeded.map(|entry| entry.volume).collect())
     }
 }
@@ -219,8 +273,9 @@ fn note_unseen_write(entry: Entry) -> Entry {
     if is_unseen { Entry { since: Some(clock::wall()), ..entry } } else { entry }
 }
 
-fn file_name(volume: &VolumeName) -> String {
-    format!("{:016x}.json", hash64(volume.0.as_bytes()))
+fn file_name(entry: &Entry) -> String {
+    let ending = if entry.original.is_some() { ORIGINAL } else { "json" };
+    format!("{:016x}.{ending}", hash64(entry.volume.0.as_bytes()))
 }
 
 /// A hash that changes with every write: of a file's content, or of the names and change times of a folder's files and
@@ -305,6 +360,7 @@ mod tests {
             path: None,
             unwritten: vec![],
             since: None,
+            original: None,
         };
         assert_eq!(entry.check(), Content::Written);
     }

@@ -230,6 +230,19 @@ fn changed_file_is_not_replaced_by_another_mount_or_a_missing_file() {
 }
 
 #[test]
+fn hosts_own_file_that_a_container_has_written_to_keeps_its_revision_at_any_size() {
+    let path = "/p/acme.json";
+    let on_node = |content: &[u8]| config(path).local(1, path, Kind::File, content);
+    let running = on_node(b"default").decide().services;
+    for content in [b"saved".to_vec(), vec![1; MAX_SPEC + 1]] {
+        let owner = DataOwner::File { stack: shop(), source: path.into() };
+        let decided = on_node(&content).implicit(path, owner).home(path, 1).after(&running).decide();
+        assert_eq!(decided.services, running);
+        assert_eq!(decided.notes, []);
+    }
+}
+
+#[test]
 fn writable_file_gets_a_note_at_its_first_deploy_unless_it_is_read_only() {
     let first = acme("/p/acme.json", b"{}").decide();
     assert!(first.said().starts_with("if shop/web changes /acme.json, it keeps the change"));
