@@ -25,6 +25,27 @@ pub(in crate::command) struct LocalImage {
     pub(super) is_built_by_deploy: bool,
     /// When it was last built, imported or tagged, in milliseconds since 1970. None if the engine does not say.
     pub(super) changed_ms: Option<u64>,
+    /// When it was built or imported, in milliseconds since 1970. None if the engine does not say.
+    pub(super) created_ms: Option<u64>,
+}
+
+/// A running container of a service, in the local engine.
+pub(super) struct RunningReplica {
+    /// `STACK/SERVICE`.
+    pub(super) service: String,
+    /// `sha256:HEX`.
+    pub(super) image_id: String,
+}
+
+pub(super) fn list_running_replicas() -> io::Result<Vec<RunningReplica>> {
+    let containers = call("GET", "containers/json", "", INSPECT)?;
+    let read = |container: &Value| {
+        let (service, _slot) = container["Labels"]["dunlin.replica"].as_str()?.rsplit_once('.')?;
+        // Podman leaves out the algorithm.
+        let image_id = format!("sha256:{}", container["ImageID"].as_str()?.trim_start_matches("sha256:"));
+        Some(RunningReplica { service: service.to_owned(), image_id })
+    };
+    Ok(containers.as_array().into_iter().flatten().filter_map(read).collect())
 }
 
 pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
@@ -49,8 +70,10 @@ pub(in crate::command) fn inspect_as(image: &str, name: &str) -> io::Result<Loca
         },
     };
     let read_ms = |time: &Value| u64::try_from(time.as_str()?.parse::<Timestamp>().ok()?.as_millisecond()).ok();
-    let changed_ms = read_ms(&image["Created"]).max(read_ms(&image["Metadata"]["LastTagTime"]));
-    Ok(LocalImage { body, origin, is_built_by_deploy: image["Config"]["Labels"][BUILT_LABEL] == name, changed_ms })
+    let created_ms = read_ms(&image["Created"]);
+    let changed_ms = created_ms.max(read_ms(&image["Metadata"]["LastTagTime"]));
+    let is_built_by_deploy = image["Config"]["Labels"][BUILT_LABEL] == name;
+    Ok(LocalImage { body, origin, is_built_by_deploy, changed_ms, created_ms })
 }
 
 /// Streams the archive of `docker save`. There is no timeout: the engine may be silent for minutes while it exports.

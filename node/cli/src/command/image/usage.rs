@@ -6,7 +6,7 @@ use dunlin_core::images::stored::store_name;
 use dunlin_core::images::uploads::is_upload_of;
 use dunlin_core::query::RolloutRow;
 
-use super::engine;
+use super::engine::{self, RunningReplica};
 use crate::client::Client;
 use crate::failure::Failure;
 
@@ -16,6 +16,8 @@ pub(in crate::command) struct Usage(Vec<User>);
 
 #[derive(Debug)]
 struct User {
+    /// `STACK/SERVICE`.
+    service: String,
     /// The digest that it runs. None if each node runs the image that it has under the tag.
     digest: Option<String>,
     /// The digests of all its known revisions.
@@ -26,8 +28,24 @@ struct User {
 
 impl Usage {
     pub(in crate::command) fn fetch(client: &Client, stack: &str, image: &str) -> Result<Self, Failure> {
-        let changed_ms = engine::inspect(image).ok().and_then(|local| local.changed_ms);
-        Ok(Self::new(&client.get(ListRollouts)?, stack, image, changed_ms))
+        let rows = client.get(ListRollouts)?;
+        let Ok(local) = engine::inspect(image) else { return Ok(Self::new(&rows, stack, image, None)) };
+        let usage = Self::new(&rows, stack, image, local.changed_ms);
+
+        // The engine has one time for all tags of an image. A second tag, or a build from the cache, renews it.
+        if usage.has_older_image()
+            && engine::list_running_replicas().is_ok_and(|replicas| usage.runs_only(&local.body.id, &replicas))
+        {
+            return Ok(Self::new(&rows, stack, image, local.created_ms));
+        }
+        Ok(usage)
+    }
+
+    /// True if some of the replicas belong to these services, and all of those run the image with this id.
+    fn runs_only(&self, image_id: &str, replicas: &[RunningReplica]) -> bool {
+        let mut own =
+            replicas.iter().filter(|replica| self.0.iter().any(|user| user.service == replica.service)).peekable();
+        own.peek().is_some() && own.all(|replica| replica.image_id == image_id)
     }
 
     fn new(rows: &[RolloutRow], stack: &str, image: &str, changed_ms: Option<u64>) -> Self {
@@ -40,6 +58,7 @@ impl Usage {
                 let failures = row.failures.iter().filter(|_| row.asked != row.revision);
                 let since_ms = failures.map(|failure| failure.at_ms).fold(current.at_ms, u64::max);
                 users.push(User {
+                    service: row.service.clone(),
                     digest: current.digest.clone(),
                     known: row.revisions.iter().filter_map(|it| it.digest.clone()).collect(),
                     is_outdated: changed_ms.is_none_or(|changed_ms| changed_ms > since_ms),
@@ -108,6 +127,20 @@ mod tests {
         let has_left = |at| Usage::new(&rows, "shop", "app", Some(at)).has_left("dunlin.invalid/app:latest@sha256:02");
         assert!(has_left(15));
         assert!(!has_left(25));
+    }
+
+    #[test]
+    fn image_counts_as_running_only_if_each_local_replica_of_its_services_has_it() {
+        let runs_only = |replicas: &[(&str, &str)]| {
+            let replicas: Vec<RunningReplica> = replicas
+                .iter()
+                .map(|&(service, id)| RunningReplica { service: service.to_owned(), image_id: id.to_owned() })
+                .collect();
+            find_usage(&[None], 15).runs_only("local", &replicas)
+        };
+        assert!(runs_only(&[("shop/web", "local"), ("shop/db", "other")]));
+        assert!(!runs_only(&[("shop/web", "local"), ("shop/web", "other")]));
+        assert!(!runs_only(&[("shop/db", "local")]));
     }
 
     #[test]
