@@ -12,6 +12,7 @@ mod moves;
 mod old_images;
 mod one_offs;
 mod originals;
+mod own_files;
 mod pauses;
 mod power;
 mod refused_release;

@@ -253,6 +253,9 @@ pub struct ScaleBody {
 pub struct RestartBody {
     /// Each entry is a `stack/service`, a `service` where that is unambiguous, or a `stack`.
     pub services: Vec<String>,
+    /// True to replace their containers, with the files in them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recreate: bool,
     /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,

@@ -240,9 +240,10 @@ impl Node {
             self.restore_allocation(id, record, found.remove(&id), now, wall, out);
         }
         self.owned.restore_start_order(&self.view);
+        self.owned.drop_claimed_from_stopped();
+        found.retain(|id, found| found.exit.is_none() || !self.owned.is_kept(*id));
         for id in found.into_keys().filter(|_| !planted(Bug::StrayLeftRunning)) {
-            // A workload without a claim: the claim never reached the disk, or was withdrawn. `Forget` follows its
-            // exit.
+            // A workload without a claim: the claim never reached the disk, or was withdrawn.
             self.log.node(self.me, NodeEvent::StrayStopped { allocation: id });
             self.call_owned(now, out, |owned, call| owned.stop_stray(call, id));
         }
@@ -300,8 +301,8 @@ impl Node {
         let runs = found.as_ref().is_some_and(|found| found.exit.is_none());
         if stopping && !runs {
             // The workload exited while no agent ran. The boot's first batch omits its record, which voids it.
-            out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
-            return;
+            let own = OwnAllocation::restore(&self.view, record, found.as_ref(), false, now);
+            return self.call_owned(now, out, |owned, call| owned.dispose_of(call, id, &own));
         }
 
         // A migration whose container is gone has had its try.
@@ -339,7 +340,10 @@ impl Node {
         match found {
             Some(_) if lends_volumes => {}
             // Clear the run even if the driver does not know its exit status yet: no later step would clear it.
-            Some(_) if ended => out.push(Output::Driver(DriverCommand::Clear { alloc: id })),
+            Some(_) if ended => {
+                let is_job = self.owned.get(&id).is_some_and(|own| own.job().is_some());
+                out.push(Output::Driver(DriverCommand::Clear { alloc: id, is_job }));
+            }
             Some(Adopted { attempt, exit: Some(exit), .. }) => {
                 self.on_exited(id, RunEnd { attempt, exit, at: wall }, now, out);
             }

@@ -60,6 +60,7 @@ pub mod log_frames;
 pub mod network;
 mod nodes;
 pub mod notify;
+pub mod own_files;
 mod poison;
 pub mod port_variable;
 mod projection;

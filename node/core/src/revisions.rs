@@ -7,6 +7,21 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{RevisionId, Service, ServiceName, ServiceSpec};
 use dunlin_gossip::wire::codec;
 
+/// A restart time counts the restarts that asked for new containers, as its remainder after division by this. So the
+/// count survives each deploy, rollback and merge that keeps the time.
+const GENERATIONS: u64 = 16;
+
+/// The first restart time from `earliest` on that keeps the containers of the time `before`, or else replaces them.
+pub(crate) const fn choose_restart_time(earliest: u64, before: u64, recreates: bool) -> u64 {
+    let generation = before % GENERATIONS + recreates as u64;
+    earliest.saturating_add((generation + GENERATIONS - earliest % GENERATIONS) % GENERATIONS)
+}
+
+/// Identifies the container of a specification. Revisions with the same hash differ only by restarts.
+pub(crate) fn hash_container(spec: &ServiceSpec) -> u64 {
+    hash64(&codec::encode(&ServiceSpec { restarted_ms: spec.restarted_ms % GENERATIONS, ..without_restarts(spec) }))
+}
+
 /// Updates the revision in each `depends_on` entry with `restart: true`, so that a changed file or image also restarts
 /// the dependent services.
 pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {

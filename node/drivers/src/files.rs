@@ -1,9 +1,10 @@
 //! The drivers' files: `DATA/allocs/<alloc>/` holds `log` with its times, `work/` and one directory per attempt.
 //!
-//! A container has only the last attempt's directory, with its `resolv.conf`, and `work/` holds its configs and
-//! secrets. For a process, `work` is a link to its replica's directory ([`directories`]).
+//! A container has the directory of the attempt that created it ([`runs`]), with its `resolv.conf`, and `work/` holds its
+//! configs and secrets. For a process, `work` is a link to its replica's directory ([`directories`]).
 
 pub(crate) mod directories;
+pub(crate) mod runs;
 
 use std::fs;
 use std::io;
@@ -31,6 +32,7 @@ pub(crate) struct AllocDirs {
     node: String,
     /// Held while directories are created or pruned, because a half-created one looks like a forgotten one.
     changing: Arc<Mutex<()>>,
+    runs: Arc<Mutex<runs::Runs>>,
 }
 
 /// The last attempt of a process, as found on disk.
@@ -48,7 +50,11 @@ impl AllocDirs {
         make_private(&root)?;
         let data = fs::metadata(data_dir)?;
         let data = format!("{}:{}", data.dev(), data.ino());
-        Ok(Self { root, data, cluster: cluster.to_string(), node: node.to_string(), changing: Arc::default() })
+        let cluster = cluster.to_string();
+        let node = node.to_string();
+        let dirs = Self { root, data, cluster, node, changing: Arc::default(), runs: Arc::default() };
+        dirs.load_runs();
+        Ok(dirs)
     }
 
     /// Identifies the data directory by device and inode. Paths are not unique among agents in containers.
@@ -122,14 +128,18 @@ impl AllocDirs {
         (self.cluster.clone(), self.node.clone())
     }
 
-    /// Creates an attempt's directory, and removes those of earlier attempts with their secrets.
+    /// Creates the directories of an attempt's container, and returns that of its `resolv.conf`.
     pub(crate) fn make(&self, alloc: AllocId, attempt: u32) -> io::Result<PathBuf> {
         let _lock = self.changing.lock();
-        self.make_attempt(alloc, attempt)
+        make_private(&self.work(alloc))?;
+        let origin = self.find_run_of(alloc).map_or(runs::Origin { alloc, attempt }, |run| run.origin);
+        self.make_attempt(origin.alloc, origin.attempt)
     }
 
+    /// Creates an attempt's directory, and removes those of earlier attempts with their secrets.
     fn make_attempt(&self, alloc: AllocId, attempt: u32) -> io::Result<PathBuf> {
-        for number in self.attempts(alloc) {
+        let needed = self.list_needed_attempts(alloc);
+        for number in self.attempts(alloc).into_iter().filter(|number| !needed.contains(number)) {
             fs::remove_dir_all(self.attempt(alloc, number))?;
         }
         make_private(&self.work(alloc))?;
@@ -138,8 +148,12 @@ impl AllocDirs {
         Ok(dir)
     }
 
-    /// Removes an allocation's files, except its logs and its replica's directory. Then prunes the oldest logs.
+    /// Removes an allocation's files, except its logs and its replica's directory. Then prunes the oldest logs. All files
+    /// stay while a container that it has created lives on.
     pub(crate) fn forget(&self, alloc: AllocId) -> io::Result<()> {
+        if !self.list_needed_attempts(alloc).is_empty() {
+            return Ok(());
+        }
         for number in self.attempts(alloc) {
             fs::remove_dir_all(self.attempt(alloc, number))?;
         }

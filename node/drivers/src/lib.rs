@@ -53,7 +53,9 @@ pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};
 pub use container::offers::{Offer, OfferError, judge_copy_error, on_thread};
 use container::task::ContainerTask;
-use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
+use dunlin_core::contract::{
+    Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec, StoppedContainer,
+};
 use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy, Workload};
@@ -96,7 +98,7 @@ const _: () = assert!(
 const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the resource usage of allocations is sampled.
 const USAGE_INTERVAL: Duration = Duration::from_secs(15);
-/// Unclaimed containers are removed once per this many engine pings. A failed removal leaves such containers.
+/// The agent looks for containers without a task once per this many engine pings. A failed removal leaves some.
 const POLLS_PER_SWEEP: u32 = 12;
 /// The maximum number of allocations that are adopted concurrently.
 const MAX_ADOPTING: usize = 32;
@@ -132,6 +134,14 @@ enum TaskCommand {
     Extend(dunlin_gossip::time::Instant),
     Guard { attempt: u32, until: Option<dunlin_gossip::time::Instant> },
     Resume { attempt: u32, until: dunlin_gossip::time::Instant },
+    End(End),
+}
+
+/// What becomes of the container of an allocation whose claim has ended. A process is always forgotten.
+#[derive(Debug)]
+enum End {
+    Keep(Box<StoppedContainer>),
+    SetAside,
     Forget,
 }
 
@@ -167,7 +177,7 @@ impl fmt::Debug for Drivers {
 
 impl Drivers {
     /// Starts the drivers and the adoption of earlier agents' workloads. `events` receives [`DriverEvent::Adopted`]
-    /// exactly once, before any other event.
+    /// exactly once, before any other event but [`DriverEvent::FoundStopped`].
     ///
     /// # Errors
     /// If the directory for the allocations' files cannot be created.
@@ -255,13 +265,15 @@ impl Drivers {
                 });
             }
             DriverCommand::MarkServer { alloc } => self.shared.engine.watches.waive_exit_code(alloc),
-            DriverCommand::Clear { alloc } => {
-                let ended = self.shared.table.lock().clear(alloc);
+            DriverCommand::Clear { alloc, is_job } => {
+                let ended = self.shared.table.lock().clear(alloc, is_job);
                 if let Some(ended) = ended {
-                    self.shared.dispatch(ended, TaskCommand::Forget);
+                    self.shared.dispatch(ended, TaskCommand::End(End::Forget));
                 }
             }
-            DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::Forget),
+            DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::End(End::Forget)),
+            DriverCommand::SetAside { alloc } => self.shared.dispatch(alloc, TaskCommand::End(End::SetAside)),
+            DriverCommand::Keep(stopped) => self.shared.dispatch(stopped.alloc, TaskCommand::End(End::Keep(stopped))),
             DriverCommand::Recorded(volume) => {
                 let engine = Arc::clone(&self.shared.engine);
                 self.shared.runtime.spawn(async move { engine.implicit.unwatch(volume).await });
@@ -315,12 +327,20 @@ impl Drivers {
         self.shared.engine.bridge()
     }
 
-    /// Removes a volume of the container engine, with its data. Succeeds if the volume does not exist.
+    /// Removes a volume of the container engine, with its data and with this node's stopped containers that mount it.
+    /// Succeeds if the volume does not exist.
     ///
     /// # Errors
     /// The engine's reason for refusing, for example that a container uses the volume.
     pub async fn remove_volume(&self, name: &str) -> Result<(), String> {
-        self.shared.engine.remove_volume(name).await
+        let engine = &self.shared.engine;
+        for found in engine.list_stopped_users(name).await {
+            if found.expires.is_some() || !self.shared.table.lock().is_active_container(found.alloc) {
+                tracing::info!(volume = name, container = found.id, "removes a stopped container with its volume");
+                engine.remove(&found.id).await;
+            }
+        }
+        engine.remove_volume(name).await
     }
 
     /// Checks that the output of an allocation can be read now. [`Self::logs`] cannot report an error.
@@ -374,6 +394,8 @@ async fn adopt_and_monitor(drivers: Weak<Shared>) {
     let Some(shared) = drivers.upgrade() else { return };
     shared.finish_adoption(processes, containers, until).await;
     drop(shared);
+    let mut watchers = tokio::task::JoinSet::new();
+    watchers.spawn(container::engine::keep_set_aside_stopped(Arc::clone(&engine)));
     let mut polls = 0_u32;
     loop {
         let Some(shared) = drivers.upgrade() else { return };
@@ -383,7 +405,7 @@ async fn adopt_and_monitor(drivers: Weak<Shared>) {
         let changed = shared.is_engine_up.swap(is_up, Ordering::Relaxed) != is_up;
         polls = polls.wrapping_add(1);
         if is_up && (changed || polls.is_multiple_of(POLLS_PER_SWEEP)) {
-            shared.remove_unknown().await;
+            shared.sweep_containers().await;
             shared.forget_abandoned().await;
         }
         if changed && is_up {
@@ -450,6 +472,17 @@ impl Shared {
             tasks.push((task, self.table.lock().register(found.alloc, DriverKind::Docker)));
             adopted.push(found);
         }
+        let stopped = self.engine.load_stopped().await;
+        for StoppedContainer { alloc, .. } in &stopped {
+            let mut table = self.table.lock();
+            table.mark_kept(*alloc);
+            if table.kind(*alloc).is_none() {
+                tasks.push((self.container(*alloc), table.register(*alloc, DriverKind::Docker)));
+            }
+        }
+        if !stopped.is_empty() {
+            self.emit(DriverEvent::FoundStopped(stopped)).await;
+        }
         adopted.sort_by_key(|adopted| adopted.alloc);
         self.emit(DriverEvent::Adopted(adopted)).await;
         for (runner, inbox) in runners {
@@ -463,27 +496,6 @@ impl Shared {
         for task in new {
             self.spawn_task(task);
         }
-    }
-
-    /// Removes containers that no task owns: those that adoption missed or whose removal failed. A task is registered
-    /// before its container is created, so a new container is never removed by mistake.
-    async fn remove_unknown(&self) {
-        let found = match self.engine.list(None).await {
-            Ok(found) => found,
-            Err(failure) => {
-                tracing::warn!(?failure, "cannot list containers to remove unclaimed ones");
-                return;
-            }
-        };
-        self.engine.review_faults(&found).await;
-        self.engine.remove_revived(&found).await;
-        let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
-            let known = self.table.lock().kind(found.alloc) == Some(DriverKind::Docker);
-            if !known && self.engine.stop_and_remove(&found).await {
-                tracing::warn!(alloc = %found.alloc, "stopped and removed an unclaimed container");
-            }
-        });
-        removals.await;
     }
 
     fn container(&self, alloc: AllocId) -> ContainerTask {

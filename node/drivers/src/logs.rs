@@ -32,7 +32,8 @@ pub(crate) async fn send(dirs: AllocDirs, alloc: AllocId, mut sink: Sink) -> Res
         let dirs = dirs.clone();
         let step = blocking(move || {
             // Check before reading, so that output written before the end is not missed.
-            let is_following = sink.is_following() && dirs.is_known(alloc);
+            let is_following =
+                sink.is_following() && dirs.is_known(alloc) && dirs.list_needed_attempts(alloc).is_empty();
             let mut cursor = cursor.map_or_else(|| Cursor::open(dirs.log(alloc), sink.query.tail), Ok)?;
             let has_read = cursor.read(&mut sink)?;
             Ok((Some(cursor), sink, has_read, is_following))

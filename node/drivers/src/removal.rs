@@ -67,14 +67,14 @@ async fn remove_containers(engine: &Engine) -> Option<Vec<String>> {
     if !engine.ping(engine::PING_TIMEOUT).await {
         return None;
     }
-    let mut containers = engine.list(None).await.ok()?;
+    let mut containers = engine.list_created_by(None).await.ok()?;
     // The retries start to count after the first round, which includes the grace periods.
     let mut deadline = None;
     while !containers.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
         join_all(containers.iter().map(|container| engine.stop_and_remove(container))).await;
         deadline.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT);
         sleep(engine::RETRY_PAUSE).await;
-        containers = engine.list(None).await.ok()?;
+        containers = engine.list_created_by(None).await.ok()?;
     }
     engine.implicit.protect(BTreeSet::new());
     engine.clean_up_volumes().await;

@@ -51,6 +51,8 @@ pub struct Homes {
     implicit: BTreeMap<ServiceKey, Vec<VolumeName>>,
     /// The node that has the unnamed volumes of a replica that may also run without them.
     preferred: BTreeMap<ReplicaKey, NodeId>,
+    /// The node that has the container of a replica that was stopped.
+    stopped: BTreeMap<ReplicaKey, NodeId>,
     /// The node that becomes the home of a new folder if it can, and of the volumes that are tied to the folder.
     intended: BTreeMap<VolumeName, NodeId>,
     /// The node that has a stack's data, and gets its new volumes if it can. They then share their cuts and their fate.
@@ -66,6 +68,7 @@ impl Homes {
         of_users: BTreeMap::new(),
         implicit: BTreeMap::new(),
         preferred: BTreeMap::new(),
+        stopped: BTreeMap::new(),
         intended: BTreeMap::new(),
         of_stacks: BTreeMap::new(),
         groups: BTreeMap::new(),
@@ -90,6 +93,11 @@ impl Homes {
         preferred: BTreeMap<ReplicaKey, NodeId>,
     ) -> Self {
         Self { implicit, preferred, ..self }
+    }
+
+    /// Adds the nodes on which stopped replicas can start their containers again.
+    pub fn with_stopped(self, stopped: BTreeMap<ReplicaKey, NodeId>) -> Self {
+        Self { stopped, ..self }
     }
 
     /// Adds the node that is preferred as the home of each of these new folders.
@@ -121,11 +129,19 @@ impl Homes {
 
     /// The node that takes a replica if it can.
     pub(super) fn preferred_node(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
-        self.preferred.get(replica).copied().or_else(|| self.intended_node(replica, spec))
+        self.stopped
+            .get(replica)
+            .or_else(|| self.preferred.get(replica))
+            .copied()
+            .or_else(|| self.intended_node(replica, spec))
     }
 
-    /// The node on which a replica should make its new folders and volumes.
+    /// The node that has a replica's stopped container, or on which it should make its new folders and volumes.
     pub(super) fn intended_node(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
+        if let Some(node) = self.stopped.get(replica) {
+            return Some(*node);
+        }
+
         // The preferences that the file states count for more than the place of new data.
         let has_preferences = spec.placing.affinities.iter().any(|affinity| affinity.weight.is_some());
         if has_preferences || (self.intended.is_empty() && self.of_stacks.is_empty()) {

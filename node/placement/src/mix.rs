@@ -92,7 +92,7 @@ impl WorkloadMix {
         Self { default_zones, ..self }
     }
 
-    /// The node on which a replica should make its new folders, if it has any.
+    /// The node that has a replica's stopped container, or on which it should make its new folders.
     #[must_use]
     pub fn intended_node(&self, waiting: &WaitingReplica<'_>) -> Option<NodeId> {
         self.homes.intended_node(waiting.replica, waiting.spec)

@@ -180,6 +180,8 @@ fn hash_driver_event(event: &DriverEvent) -> u64 {
         DriverEvent::Paused { alloc, is_paused, .. } => mix(alloc.0, u64::from(*is_paused) + 4_500),
         DriverEvent::Used { alloc, used } => mix(alloc.0, mix(used.cpu_milli, used.memory_bytes)),
         DriverEvent::Written(written) => written.alloc.map_or(0, |alloc| alloc.0),
+        DriverEvent::FoundStopped(list) => list.len() as u64,
+        DriverEvent::FoundUnknown(alloc) => alloc.0,
         DriverEvent::Adopted(list) => list.len() as u64,
         DriverEvent::Drivers(list) => list.len() as u64,
         DriverEvent::Host(report) => u64::from(report.is_disk_full),

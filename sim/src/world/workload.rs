@@ -279,7 +279,13 @@ impl Processes {
             // A simulated workload listens only on the ports of its service.
             DriverCommand::WatchPorts { .. } | DriverCommand::MarkServer { .. } => Vec::new(),
             DriverCommand::Recorded(_) | DriverCommand::Protect(_) => Vec::new(),
-            DriverCommand::Clear { alloc } | DriverCommand::Forget { alloc } => {
+            // Simulated workloads have no files either.
+            DriverCommand::Keep(container) => {
+                self.command(DriverCommand::Forget { alloc: container.alloc }, now, clock, rng)
+            }
+            DriverCommand::Clear { alloc, .. }
+            | DriverCommand::Forget { alloc }
+            | DriverCommand::SetAside { alloc } => {
                 if self.all.get(&alloc).is_some_and(|p| matches!(p.stage, Stage::Ended(_))) {
                     self.all.remove(&alloc);
                 }

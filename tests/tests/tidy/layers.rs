@@ -9,7 +9,7 @@ use super::{is_test_file, relative, root, sources, without_tests};
 
 /// The top-level modules of each layer, lowest first.
 const LAYERS: [(&str, &[&str]); 4] = [
-    ("base", &["amount", "contract", "dates", "lenient", "load", "poison", "text", "view"]),
+    ("base", &["amount", "contract", "dates", "lenient", "load", "own_files", "poison", "revisions", "text", "view"]),
     (
         "subsystems",
         &[
@@ -42,7 +42,6 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "projection",
             "public_zone",
             "registries",
-            "revisions",
             "rollout",
             "secrets",
             "snapshot",

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AgentFault, AllocId, Epoch, Exposure, ExtraCapacity, FailingRoutes, FloatingStatus, HostAddresses, HostFault,
-    HostFaults, NetworkFaults, NodeIngress, NodeName, NodeNetwork, PortOpening, Resources, TakenPort, Workload,
+    HostFaults, NetworkFaults, NodeIngress, NodeName, NodeNetwork, PortOpening, ReplicaKey, Resources, TakenPort,
+    Workload,
 };
 use crate::small_map::SmallMap;
 use crate::time::Wall;
@@ -115,9 +116,15 @@ pub struct NodeHeader {
     pub agent_faults: Vec<AgentFault>,
     /// How other sites see it.
     pub exposure: Exposure,
+    /// The replicas of stopped services whose containers wait on its host, each with the epoch of its last claim. At
+    /// most [`Self::MAX_STOPPED`].
+    pub stopped: BTreeMap<ReplicaKey, Epoch>,
 }
 
 impl NodeHeader {
+    /// The most replicas in [`Self::stopped`]. With the longest names they fill a third of a record.
+    pub const MAX_STOPPED: usize = 256;
+
     /// A header with this name and every other field empty, as the base of a struct literal.
     #[must_use]
     pub fn named(name: NodeName) -> Self {
@@ -151,6 +158,7 @@ impl NodeHeader {
             knows_sites: false,
             agent_faults: Vec::new(),
             exposure: Exposure::default(),
+            stopped: BTreeMap::new(),
         }
     }
 

@@ -692,6 +692,13 @@ fn abilities_for_failover_keep_their_bytes() {
 }
 
 #[test]
+fn stopped_replicas_keep_their_bytes() {
+    let replica = ReplicaKey { service: ServiceKey::parse("a/b").unwrap(), slot: Slot::Number(1) };
+    let expected = "eeeeef010f080101610162000107";
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.stopped = [(replica.clone(), Epoch(7))].into(), expected);
+}
+
+#[test]
 fn port_openings_keep_their_bytes() {
     let service = ServiceKey::parse("a/b").unwrap();
     let opening = PortOpening { service, address: [192, 0, 2, 2].into(), deployed: Hlc(7) };

@@ -94,7 +94,7 @@ pub(super) async fn restart(
         return;
     }
     let request =
-        Request::Restart { services, ack: Ack::Default, timeout: write_timeout(timeout_ms) };
+        Request::Restart { recreates: false, services, ack: Ack::Default, timeout: write_timeout(timeout_ms) };
     match context.submit(by, request).await {
         Ok(restarted) => {
             written.hlc = restarted.hlc;

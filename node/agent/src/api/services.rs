@@ -142,13 +142,14 @@ async fn find_services(context: &Context, by: Caller, names: Vec<String>) -> Res
 }
 
 async fn restart(mut call: ApiCall<RestartServices>) -> Result<Restarted, Rejection> {
-    let RestartBody { services, ack, timeout_ms } = call.read_body().await?;
+    let RestartBody { services, recreate, ack, timeout_ms } = call.read_body().await?;
     let by = call.by.clone();
     let services =
         call.context.handle.read(move |node| lookup::services_to_restart(node, &by.grant, &services)).await??;
     let names = services.iter().map(ToString::to_string).collect();
     originals::refresh_services(&call.context, &services).await?;
-    let written = call.submit(Request::Restart { services, ack, timeout: write_timeout(timeout_ms) }).await?;
+    let timeout = write_timeout(timeout_ms);
+    let written = call.submit(Request::Restart { services, recreates: recreate, ack, timeout }).await?;
     Ok(Restarted { services: names, written })
 }
 

@@ -15,7 +15,7 @@ use crate::times::parse_time;
 /// Without --follow, exits with 1 if none of the replicas is on a node. If a replica's output cannot be read, the
 /// reason goes to standard error, the other replicas continue, and the exit code is not 0.
 ///
-/// Nodes keep the last 10 to 20 MB of a process's output, and as much for each of a container's last two runs.
+/// Nodes keep the last 10 to 20 MB of the output of a process or a container.
 #[derive(Clone, Debug, Default, Args)]
 #[command(after_help = "Examples:\n  dunlin logs shop/web\n  dunlin logs -f web.2 db --tail 100\n  \
                         dunlin logs -t --since 10m shop")]

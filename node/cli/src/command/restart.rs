@@ -17,6 +17,7 @@ pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
     let mut deadline = Deadline::of_flag(&args.durability);
     let within = write::timeout(&args.durability);
     let body = RestartBody {
+        recreate: false,
         services: args.services.clone(),
         ack: write::ack(&args.durability)?,
         timeout_ms: write::timeout_ms(&args.durability),

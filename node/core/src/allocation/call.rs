@@ -53,6 +53,9 @@ pub(crate) enum Effect {
     /// This node refuses a replica, or has stopped refusing it.
     Refusal(ReplicaKey, Option<RefusalView>),
 
+    /// The stopped containers that the header lists may have changed.
+    StoppedChanged,
+
     /// Start an allocation if no subsystem bars it.
     TryStart(AllocId),
     /// Give another allocation up, for this reason.

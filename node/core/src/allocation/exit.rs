@@ -13,7 +13,7 @@ use super::restart::Verdict;
 use super::state::{Next, Trigger, next};
 use super::stop_state::Cause;
 use super::{Call, Durability, Effect, OwnAllocation, OwnAllocations, Urgency};
-use crate::contract::{AllocationEvent, DriverCommand, Exit};
+use crate::contract::{AllocationEvent, Exit};
 
 /// The driver's report that a run has ended.
 #[derive(Clone, Copy, Debug)]
@@ -143,7 +143,7 @@ impl OwnAllocations {
             self.stage(RecordId::allocation(call.config.me, id), None);
         }
         if own.attempt > 0 {
-            call.command(DriverCommand::Forget { alloc: id });
+            self.dispose_of(call, id, &own);
         }
         call.effects.push(Effect::Removed(id, Box::new(own.record)));
         self.start_successors(call, id);

@@ -14,6 +14,7 @@
 //! | `address`, `routing`, `port_scan`, `peers`, `env` | Connect a run. |
 //! | `fetch`, `pull`, `learn`, `host_faults` | Follow its image, its usage and its host. |
 //! | `publish`, `refusals` | Write the records. |
+//! | `stopped` | Keeps the container of an ended allocation for its replica's next claim. |
 //! | `past` | Remembers the allocations that have ended. |
 //! | `timers` | Runs the timers of all of these. |
 
@@ -50,6 +51,7 @@ mod start;
 mod state;
 mod stop;
 mod stop_state;
+mod stopped;
 mod stray;
 mod stuck;
 #[cfg(test)]
@@ -91,6 +93,7 @@ use stop_state::StopState;
 use stray::Stray;
 use uptime::Uptime;
 
+use crate::contract::StoppedContainer;
 use crate::view::{View, held};
 
 /// Changes that are not urgent are published together after this delay.
@@ -147,6 +150,8 @@ pub(crate) struct OwnAllocation {
     port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
     address: AddressState,
+    /// True if it has a host name only because it starts the container of an earlier claim.
+    is_name_inherited: bool,
     /// True if an earlier agent started this run, so that its record may not match its bindings.
     is_adopted: bool,
     /// True if this run ended while no agent ran.
@@ -201,6 +206,7 @@ impl OwnAllocation {
             pull_reports: None,
             port_scan: None,
             address: AddressState::Usable,
+            is_name_inherited: false,
             is_adopted: false,
             has_ended_unobserved: false,
             unhealthy_since: None,
@@ -264,7 +270,7 @@ impl OwnAllocation {
 
     /// True if it starts with data. Such a container keeps its host name, also for an unnamed volume.
     fn has_had_data(&self) -> bool {
-        self.record.host_name.is_some()
+        self.record.host_name.is_some() && !self.is_name_inherited
     }
 
     /// When an unhealthy run is restarted. A first start never is: the next would take half-made data for complete.
@@ -329,6 +335,8 @@ pub(crate) struct OwnAllocations {
     tokens: u64,
     /// Workloads that run here without a claim. Their resource needs are unknown, so nothing starts while one exists.
     strays: BTreeMap<AllocId, Stray>,
+    /// The containers of ended allocations that may start again, each replica's newest first.
+    stopped: BTreeMap<ReplicaKey, Vec<StoppedContainer>>,
 }
 
 impl OwnAllocations {

@@ -92,8 +92,8 @@ impl OwnAllocations {
     /// Starts a claim that is on disk now, or lets the driver clear an exit that is. If an exit were cleared earlier,
     /// the next agent would start the workload again.
     pub(crate) fn on_durable(&self, call: &mut Call<'_>, id: AllocId) {
-        if self.map.get(&id).is_some_and(|own| !own.record.holds_resources() && !own.record.lends_volumes) {
-            call.command(DriverCommand::Clear { alloc: id });
+        if let Some(own) = self.map.get(&id).filter(|own| !own.record.holds_resources() && !own.record.lends_volumes) {
+            call.command(DriverCommand::Clear { alloc: id, is_job: own.job().is_some() });
         }
         call.effects.push(Effect::TryStart(id));
     }

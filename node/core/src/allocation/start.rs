@@ -68,8 +68,10 @@ impl OwnAllocations {
         if !self.bind_ports_if_outside(call, id) {
             return self.postpone_start(id, call.now + LAZY_DELAY);
         }
+        let inherited = if host_name.is_none() { self.find_inherited_name(call.view, id) } else { None };
         let Some(own) = self.map.get_mut(&id) else { return };
-        own.record.host_name = host_name;
+        own.record.host_name = host_name.or(inherited);
+        own.is_name_inherited |= inherited.is_some();
         own.step(Trigger::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;

@@ -47,7 +47,7 @@ impl OwnAllocations {
         if self.strays.remove(&id).is_some() && self.strays.is_empty() {
             call.effects.push(Effect::ExamineOutdated);
         }
-        call.command(DriverCommand::Forget { alloc: id });
+        self.on_unknown_workload(call, id);
     }
 
     /// Repeats the stop of overdue strays. A stray may never exit, so the node gives up the blocked claims, and other

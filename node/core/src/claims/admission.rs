@@ -18,6 +18,7 @@ use super::rules;
 use crate::allocation::{Durability, OwnAllocation, first_start, learn};
 use crate::host_ports;
 use crate::poison;
+use crate::revisions::hash_container;
 use crate::rollout::failure;
 use crate::snapshot::Snapshot;
 use crate::view::mounts::keeps_data;
@@ -122,15 +123,19 @@ impl NewClaim<'_> {
 
     /// The own allocations that must end before this one starts: those that it replaces, and those that an older claim
     /// on the replica was waiting for. A replica with data also waits for its stopping runs, so that two never write.
+    /// Any other waits for a stopping container that it can start again.
     fn predecessors(self, cluster: Snapshot<'_>) -> BTreeSet<AllocId> {
         let owned = cluster.owned;
         let older =
             self.replaces.iter().filter_map(|id| owned.get(id)).filter(|own| own.record.replica == *self.replica);
         let inherited = older.flat_map(|own| own.after.iter().copied());
         let has_data = keeps_data(self.replica, &self.current.service.spec);
-        let runs = if has_data { cluster.own_of(self.replica) } else { Vec::new() };
-        let stopping =
-            runs.into_iter().filter(|id| owned.get(id).is_some_and(|own| own.record.phase == Phase::Stopping));
+        let spec = &self.current.service.spec;
+        let must_end = |own: &OwnAllocation| {
+            own.record.phase == Phase::Stopping
+                && (has_data || own.hash_container().is_some_and(|hash| hash == hash_container(spec)))
+        };
+        let stopping = cluster.own_of(self.replica).into_iter().filter(|id| owned.get(id).is_some_and(must_end));
         self.replaces.iter().copied().chain(inherited).chain(stopping).filter(|id| owned.get(id).is_some()).collect()
     }
 }

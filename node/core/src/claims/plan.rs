@@ -45,7 +45,7 @@ pub(super) fn plan(
     let mix = cluster.view.mix();
     let input = PlanInput { nodes: &candidates, mix: &mix };
     let mut plan = placement::plan_without(cluster.me, waiting, input, &held, is_old);
-    // The other nodes leave it the slot of a global service, and a replica whose new folder belongs here.
+    // The other nodes leave it the slot of a global service, and a replica whose container or new folder is here.
     let waits = |waiting: &WaitingReplica<'_>| {
         is_late && !matches!(waiting.replica.slot, Slot::Node(_)) && mix.intended_node(waiting) != Some(cluster.me)
     };
@@ -57,7 +57,11 @@ pub(super) fn plan(
 
 /// A cheap plan, if this node is certainly not near the top of any ladder.
 fn plan_as_bystander(view: &View, waiting: &[WaitingReplica<'_>], wall: Wall) -> Option<Plan> {
-    if waiting.iter().any(|waiting| !view.owners_of(waiting.replica, waiting.spec).is_empty()) {
+    let prefers_node = |waiting: &WaitingReplica<'_>| {
+        !view.owners_of(waiting.replica, waiting.spec).is_empty()
+            || view.find_stopped_container(waiting.replica).is_some()
+    };
+    if waiting.iter().any(prefers_node) {
         return None;
     }
     let is_free = |candidate: &Candidate<'_>| !holddown::is_held(candidate.header, wall);

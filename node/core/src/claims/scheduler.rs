@@ -89,9 +89,9 @@ impl Scheduler {
         self.mark_slots(cluster, service, count.unwrap_or(0));
     }
 
-    /// Marks the selected replicas among those that this node has claimed.
+    /// Marks the selected replicas among those that this node has claimed, or whose stopped container it has.
     pub(crate) fn mark_own(&mut self, owned: &OwnAllocations, is_selected: impl Fn(&ReplicaKey) -> bool) {
-        let own = owned.values().map(|own| &own.record.replica);
+        let own = owned.values().map(|own| &own.record.replica).chain(owned.list_stopped());
         own.filter(|replica| is_selected(replica)).for_each(|replica| self.mark(replica.clone()));
     }
 

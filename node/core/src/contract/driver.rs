@@ -11,9 +11,9 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, CheckOverrides, DataOwner, DriverKind, FolderOwner, HealthCheck, HostAddresses, HostIps, Image, ImagePull,
-    Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy, VolumeName,
-    Workload,
+    AllocId, CheckOverrides, DataOwner, DriverKind, Epoch, FolderOwner, HealthCheck, HostAddresses, HostIps, Image,
+    ImagePull, Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy,
+    VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -107,9 +107,19 @@ pub enum DriverCommand {
     Clear {
         /// The allocation.
         alloc: AllocId,
+        /// True for a job. Of its containers only the latest stay, whereas that of a service may start again.
+        is_job: bool,
     },
     /// Removes everything of an allocation whose claim has ended.
     Forget {
+        /// The allocation.
+        alloc: AllocId,
+    },
+    /// Keeps the container of an allocation whose claim has ended, so that a later claim can start it again. The driver
+    /// stores this description for `FoundStopped`, until it gets `Forget` or `SetAside`.
+    Keep(Box<StoppedContainer>),
+    /// Forgets an allocation, but leaves its container for a week if that has files of its own.
+    SetAside {
         /// The allocation.
         alloc: AllocId,
     },
@@ -159,6 +169,8 @@ pub struct StartSpec {
     pub node: NodeId,
     /// The program or container to run.
     pub workload: Workload,
+    /// The containers that the driver may start again instead of creating one.
+    pub reuse: ContainerReuse,
     /// The names that its container takes, and that other containers lose.
     pub names: ContainerNames,
     /// The service's labels, for drivers that support labels.
@@ -209,6 +221,32 @@ pub struct StartSpec {
     /// True if it must never run without that lease. Otherwise [`DriverCommand::Guard`] may take the lease away, and
     /// its expiry pauses the container.
     pub keeps_lease: bool,
+}
+
+/// The containers that a start may use. The allocation's own comes first, if it has one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ContainerReuse {
+    /// The ended allocations of the replica whose containers have its specification, the newest first.
+    pub allocs: Vec<AllocId>,
+    /// True if `DUNLIN_EPOCH` is a fencing token, so that a container with another value must not run.
+    pub needs_epoch: bool,
+}
+
+/// The container of an ended allocation, which waits for its replica's next start on this host.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct StoppedContainer {
+    /// The allocation.
+    pub alloc: AllocId,
+    /// Its replica.
+    pub replica: ReplicaKey,
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// The hash of its specification, apart from restarts.
+    pub spec_hash: u64,
+    /// The container's default host name.
+    pub host_name: AllocId,
+    /// True if an operator has stopped its service.
+    pub is_stopped_by_user: bool,
 }
 
 /// The names that a start concerns.
@@ -479,6 +517,10 @@ pub enum DriverEvent {
     /// A container has written to an unnamed volume or a shipped file. The driver sends this before the container's
     /// `Exited`, and repeats it until it gets `Recorded`.
     Written(Box<WrittenData>),
+    /// Sent at boot before `Adopted`, if there are any: the containers that the driver was told to `Keep`.
+    FoundStopped(Vec<StoppedContainer>),
+    /// The engine has a container of this allocation, for which this agent has got no command. It does not run.
+    FoundUnknown(AllocId),
     /// Sent once at boot: all workloads that earlier agents of this node left behind. The core starts nothing before
     /// this. It then stops workloads without a claim and restarts claims without a workload.
     Adopted(Vec<Adopted>),

@@ -27,9 +27,9 @@ pub use copies::{
     Preparation, Readiness, SetAsidePoint, StuckCopy,
 };
 pub use driver::{
-    AddressReport, Adopted, ContainerFacts, ContainerNames, DataOrigin, DriverCommand, DriverEvent,
+    AddressReport, Adopted, ContainerFacts, ContainerNames, ContainerReuse, DataOrigin, DriverCommand, DriverEvent,
     EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome, HostReport, ImageCheck, ImplicitMounts, ProbeOutcome,
-    ProbeRequest, RoutedPort, StartFailure, StartSpec, WrittenData,
+    ProbeRequest, RoutedPort, StartFailure, StartSpec, StoppedContainer, WrittenData,
 };
 pub(crate) use event::outcome_text;
 pub use event::{

@@ -206,6 +206,8 @@ pub enum Request {
     Restart {
         /// The services. Either all restart or none does.
         services: BTreeSet<ServiceKey>,
+        /// True if they get new containers.
+        recreates: bool,
         /// How many nodes must store the write before the reply.
         ack: Ack,
         /// How long to wait for them before replying with the copies so far.

@@ -82,6 +82,14 @@ impl Node {
                 self.call_owned(now, out, |owned, call| owned.on_used(call, alloc, used))
             }
             DriverEvent::Written(written) => self.on_written(&written, now, wall, out),
+            DriverEvent::FoundStopped(found) => {
+                for container in found {
+                    self.owned.add_stopped(container);
+                }
+            }
+            DriverEvent::FoundUnknown(alloc) => {
+                self.call_owned(now, out, |owned, call| owned.on_unknown_workload(call, alloc));
+            }
             DriverEvent::Adopted(found) => self.on_adopted(found, now, wall, out),
             DriverEvent::Drivers(drivers) => {
                 self.on_host(NodeHeader { drivers, ..self.config.header.clone() }, now, out)
@@ -144,6 +152,13 @@ impl Node {
             Effect::Removed(id, record) => self.on_own_removed(id, &record, now),
             Effect::Refusal(replica, refusal) => {
                 self.view.set_refusal(self.me, &replica, refusal);
+            }
+            Effect::StoppedChanged => {
+                let stopped = self.owned.describe_stopped();
+                if stopped != self.config.header.stopped {
+                    self.config.header.stopped = stopped;
+                    self.republish_header();
+                }
             }
 
             Effect::TryStart(id) => self.try_start(id, now, out),

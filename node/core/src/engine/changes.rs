@@ -287,6 +287,7 @@ impl Node {
         header.taken_ports = self.config.header.taken_ports.clone();
         header.port_openings = self.config.header.port_openings.clone();
         header.failing_routes = self.config.header.failing_routes.clone();
+        header.stopped = self.config.header.stopped.clone();
         header.floating = self.config.header.floating.clone();
         self.network.complete(&mut header);
         if header == self.config.header {

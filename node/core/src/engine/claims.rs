@@ -61,6 +61,7 @@ impl Node {
                     }
                 }
             }
+            self.call_owned(now, out, |owned, call| owned.review_stopped(call, &replica));
             self.scheduler.check_owner(snapshot!(self), &replica, now);
         }
         self.scheduler.end_pass();
@@ -129,7 +130,7 @@ impl Node {
         }
         let (id, mut own) = claim.allocate(self.snapshot(), grant, now, wall);
         own.record.has_listened =
-            spec.restarts_only_server && has_listened_before(&self.view, &self.past, replica, claim.current.revision);
+            spec.restarts_only_server && has_listened_before(&self.view, &self.past, replica, claim.current);
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
         self.scheduler.on_allocation(&self.view, None, Some(&own.record), now);
         self.owned.insert(id, own);

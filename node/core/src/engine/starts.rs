@@ -71,6 +71,7 @@ impl Node {
             replica: own.record.replica.clone(),
             node: self.me,
             workload: self.view.with_newest_files(&own.record.replica.service, spec),
+            reuse: self.owned.find_reuse(&self.view, own),
             names: names_for_start(self.snapshot(), own),
             labels: spec.labels.clone(),
             check_overrides: spec.check_overrides,

@@ -75,6 +75,10 @@ struct WriteRequest<'a> {
     externals: Option<Vec<ExternalUse>>,
 }
 
+const fn policy(ack: Ack, timeout: Duration) -> AckPolicy {
+    AckPolicy { ack, timeout }
+}
+
 impl Node {
     /// Handles a request.
     pub(crate) fn on_request(
@@ -97,7 +101,6 @@ impl Node {
     fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
         let asked = |warnings| WriteRequest { id, asker, warnings, externals: None };
         let bare = asked(Vec::new());
-        let policy = |ack, timeout| AckPolicy { ack, timeout };
         let view = &self.view;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
@@ -116,8 +119,8 @@ impl Node {
                 let (batch, warnings) = self.plan_scale(&service, replicas, wall)?;
                 self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
-            Request::Restart { services, ack, timeout } => {
-                let (batch, warnings) = self.rollout_editor().restart_all(&services, wall)?;
+            Request::Restart { services, recreates, ack, timeout } => {
+                let (batch, warnings) = self.rollout_editor().restart_all(&services, recreates, wall)?;
                 self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Switch { services, power, ack, timeout } => {

@@ -18,15 +18,17 @@ use dunlin_gossip::wire::{self, RecordId, codec};
 use super::editor::RolloutEditor;
 use super::turns;
 use crate::contract::{Reply, ServiceRejection};
-use crate::revisions::without_restarts;
+use crate::revisions::{choose_restart_time, without_restarts};
 use crate::snapshot::Batch;
 use crate::view::View;
 
 impl RolloutEditor<'_> {
-    /// The batch that restarts all replicas of services, and warnings for its author.
+    /// The batch that restarts all replicas of services, and warnings for its author. With `recreates` they get new
+    /// containers.
     pub(crate) fn restart_all(
         self,
         services: &BTreeSet<ServiceKey>,
+        recreates: bool,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
         if services.is_empty() {
@@ -38,7 +40,7 @@ impl RolloutEditor<'_> {
         let mut manifests = BTreeMap::new();
         for key in services {
             let manifest = manifests.entry(&key.stack).or_insert_with(|| self.cluster.manifest(&key.stack));
-            batch.extend(self.restart(key, stamp, manifest, &mut warnings)?);
+            batch.extend(self.restart(key, recreates, stamp, manifest, &mut warnings)?);
         }
         let manifests = manifests.into_iter();
         batch.extend(manifests.map(|(stack, manifest)| (RecordId::stack(stack), Some(codec::encode(&manifest)))));
@@ -48,6 +50,7 @@ impl RolloutEditor<'_> {
     fn restart(
         self,
         key: &ServiceKey,
+        recreates: bool,
         stamp: Hlc,
         manifest: &mut StackManifest,
         warnings: &mut Vec<String>,
@@ -67,6 +70,10 @@ impl RolloutEditor<'_> {
             // Keep the original bytes of the specification: other bytes would be another revision.
             let mut payload = codec::encode(&service.mode);
             payload.extend_from_slice(held.payload().and_then(wire::specification).unwrap_or_default());
+            if recreates {
+                service.spec.restarted_ms = self.next_restart_time(key, &service.spec, stamp, true);
+                payload = codec::encode(&service);
+            }
             manifest.services.insert(key.service.clone(), stamp);
             return Ok(Batch::from([(RecordId::service(key), Some(payload))]));
         }
@@ -76,7 +83,7 @@ impl RolloutEditor<'_> {
             // A restart must not bring back the revision that failed.
             service.spec = current.service.spec.clone();
         }
-        service.spec.restarted_ms = self.next_restart_time(key, &service.spec, stamp);
+        service.spec.restarted_ms = self.next_restart_time(key, &service.spec, stamp, recreates);
         let payload = codec::encode(&service);
         if is_reverted {
             // A newer version of dunlin may have written the revision in force too.
@@ -137,10 +144,10 @@ impl RolloutEditor<'_> {
     }
 
     /// A restart time that is later than every known one, even with wrong clocks.
-    fn next_restart_time(self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc) -> u64 {
+    fn next_restart_time(self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc, recreates: bool) -> u64 {
         let known = self.cluster.view.kept(key).map(|(_, kept)| &kept.service.spec).chain([spec]);
         let last = known.map(|spec| spec.restarted_ms).max().unwrap_or(0);
-        stamp.wall().0.max(last.saturating_add(1))
+        choose_restart_time(stamp.wall().0.max(last.saturating_add(1)), spec.restarted_ms, recreates)
     }
 
     /// Gives the services of a deploy their last restart times, so that an unchanged file restarts nothing.

@@ -136,6 +136,8 @@ pub struct View {
     drained: BTreeSet<NodeId>,
     /// The nodes whose headers list a fault of their host.
     faulted: BTreeSet<NodeId>,
+    /// The nodes whose headers list stopped containers.
+    with_stopped: BTreeSet<NodeId>,
     sites: Arc<Sites>,
     /// The number of nodes that have the label `zone`.
     zoned_nodes: usize,
@@ -197,6 +199,7 @@ impl View {
             orders: BTreeMap::new(),
             drained: BTreeSet::new(),
             faulted: BTreeSet::new(),
+            with_stopped: BTreeSet::new(),
             sites: Arc::default(),
             zoned_nodes: 0,
             volumes: BTreeMap::new(),

@@ -116,6 +116,11 @@ impl View {
         } else {
             self.faulted.remove(&node);
         }
+        if stated.as_ref().is_some_and(|header| !header.stopped.is_empty()) {
+            self.with_stopped.insert(node);
+        } else {
+            self.with_stopped.remove(&node);
+        }
         self.update_sites(node, stated.as_deref());
         self.store_header(node, stated);
         true

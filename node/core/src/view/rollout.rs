@@ -21,6 +21,7 @@ use dunlin_gossip::wire::{self, Record, RecordId};
 
 use super::apply::{Change, ServiceChange, revision, service_key};
 use super::{InForce, Register, View};
+use crate::revisions::hash_container;
 
 /// An earlier revision that a rollback can return to.
 #[derive(Clone, Debug)]
@@ -133,7 +134,21 @@ impl View {
         let is_back = self.is_rolled_back(service) || (rollout.undo && asked == Some(rollout.of));
         let policy = if is_back { rollback } else { update };
         let is_lone = self.services.get(service).is_some_and(|current| self.is_lone(service, &current.service.spec));
-        if is_lone { UpdatePolicy { order: UpdateOrder::StopFirst, ..policy } } else { policy }
+        if is_lone || (policy.order == UpdateOrder::StartFirst && self.restarts_containers(service, rollout.from)) {
+            return UpdatePolicy { order: UpdateOrder::StopFirst, ..policy };
+        }
+        policy
+    }
+
+    /// True if the revision in force starts the containers of the revision `from` again, which have to stop for that.
+    fn restarts_containers(&self, service: &ServiceKey, from: Option<RevisionId>) -> bool {
+        let before = from.and_then(|from| self.at_revision(service, from));
+        before.zip(self.services.get(service)).is_some_and(|(before, current)| {
+            let spec = &current.service.spec;
+            spec.workload.image().is_some()
+                && spec.restarted_ms != before.spec.restarted_ms
+                && hash_container(spec) == hash_container(&before.spec)
+        })
     }
 
     /// True if more slots failed at a revision than the policy tolerates, or if an unpromoted canary failed. A failed

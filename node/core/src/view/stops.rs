@@ -3,7 +3,8 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
-use dunlin_gossip::model::{Service, ServiceKey, Stopped};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Epoch, ReplicaKey, Service, ServiceKey, Stopped};
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::{Change, InForce, View, service_key};
@@ -20,6 +21,27 @@ impl View {
     #[must_use]
     pub fn stop_of(&self, key: &ServiceKey) -> Option<&Stopped> {
         self.stops.records.get(key).filter(|_| self.services.get(key).is_some_and(is_idle))
+    }
+
+    /// The node that has the newest stopped container of a replica, and the epoch of that container's last claim.
+    pub(crate) fn find_stopped_container(&self, replica: &ReplicaKey) -> Option<(Epoch, NodeId)> {
+        self.list_stopped_containers().filter_map(|(node, stopped)| Some((*stopped.get(replica)?, node))).max()
+    }
+
+    /// The node that has the newest stopped container, for each replica with one.
+    pub(super) fn locate_stopped_containers(&self) -> BTreeMap<ReplicaKey, NodeId> {
+        let mut newest: BTreeMap<&ReplicaKey, (Epoch, NodeId)> = BTreeMap::new();
+        for (node, stopped) in self.list_stopped_containers() {
+            for (replica, epoch) in stopped {
+                let best = newest.entry(replica).or_insert((*epoch, node));
+                *best = (*best).max((*epoch, node));
+            }
+        }
+        newest.into_iter().map(|(replica, (_, node))| (replica.clone(), node)).collect()
+    }
+
+    fn list_stopped_containers(&self) -> impl Iterator<Item = (NodeId, &BTreeMap<ReplicaKey, Epoch>)> {
+        self.with_stopped.iter().filter_map(|node| Some((*node, &self.nodes.get(node)?.stated()?.stopped)))
     }
 
     /// A service as it was deployed: a stopped one has the mode that a start restores.

@@ -154,6 +154,7 @@ impl View {
         let groups = self.groups();
         tied.extend(groups.values().map(|group| group.volumes.clone()));
         let homes = Homes::new(at, tied).with_peers(of_users).with_implicit_data(implicit, self.preferred_nodes());
+        let homes = homes.with_stopped(self.locate_stopped_containers());
         let new_folders = self.new_folders();
         homes.with_stacks(self.locate_growing_stacks(&new_folders)).with_new_folders(new_folders).with_groups(groups)
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_core::contract::StartFailure;
+use dunlin_core::contract::{DriverEvent, StartFailure};
 use dunlin_gossip::model::AllocId;
+use futures_util::{StreamExt as _, stream};
 
 use super::engine::{self, Engine};
 use super::guard::Guards;
-use crate::Shared;
 use crate::blocking::blocking;
+use crate::{MAX_ADOPTING, Shared};
 
 /// How often to try listing containers while the engine is available.
 const ADOPT_TRIES: u32 = 3;
@@ -45,7 +46,7 @@ pub(crate) async fn find_containers(
         Ok(Err(is_there)) => is_there,
         Err(_) => true,
     };
-    // Containers that are not adopted now are removed once the engine answers. They may be running even without an
+    // Containers that are not adopted now are stopped once the engine answers. They may be running even without an
     // engine, but the core considers them gone and another node may start them at once. So kill the leased ones.
     guards.kill_all().await;
     if is_there {
@@ -62,6 +63,41 @@ pub(crate) async fn find_containers(
 }
 
 impl Shared {
+    /// Stops the containers that no task watches, and reports those of unknown allocations: adoption has missed them, or
+    /// their removal has failed. A task is registered before its container is created, so no new one is among them.
+    pub(crate) async fn sweep_containers(&self) {
+        let engine = &self.engine;
+        let runs = engine.dirs.list_runs();
+        let mut found = match engine.list_created_by(None).await {
+            Ok(found) => found,
+            Err(failure) => return tracing::warn!(?failure, "cannot list containers to find unclaimed ones"),
+        };
+        for run in runs.iter().filter(|run| found.iter().all(|found| found.id != run.container)) {
+            engine.set_run(&run.container, None).await;
+        }
+        engine.review_faults(&found).await;
+        engine.review_set_aside().await;
+        found.retain(|found| found.expires.is_none());
+        engine.remove_revived(&found).await;
+
+        found.retain(|found| !self.table.lock().is_active_container(found.alloc));
+        stream::iter(found).for_each_concurrent(MAX_ADOPTING, |found| self.settle_unwatched(found)).await;
+    }
+
+    async fn settle_unwatched(&self, found: engine::ContainerInfo) {
+        // A later claim may have started the container since the list was made.
+        let holder = self.engine.dirs.find_run(&found.id).map_or(found.alloc, |run| run.alloc);
+        if holder != found.alloc || !self.engine.stop(&found).await {
+            return;
+        }
+        if found.state == engine::State::Running {
+            tracing::warn!(alloc = %found.alloc, "stopped an unclaimed container");
+        }
+        if self.table.lock().kind(found.alloc).is_none() {
+            self.emit(DriverEvent::FoundUnknown(found.alloc)).await;
+        }
+    }
+
     /// Deletes the configs and secrets of allocations that have neither a task nor a container. The core cannot ask for
     /// that if a claim ended just before a crash, and no agent adopted its container.
     pub(crate) async fn forget_abandoned(self: &Arc<Self>) {

@@ -37,7 +37,7 @@ impl Engine {
         let attempt = spec.attempt;
         let write = move || {
             dirs.make(alloc, attempt)?;
-            let folder = dirs.work(alloc);
+            let folder = dirs.container_files(alloc);
             let mount = |(number, file): (usize, &ContainerFile)| write(&folder.join(number.to_string()), file);
             files.iter().enumerate().map(mount).collect::<io::Result<Vec<Mount>>>()
         };

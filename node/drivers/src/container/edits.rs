@@ -39,7 +39,7 @@ impl Drivers {
         let store = engine.image_store().ok().map(|store| store.disk().clone());
         let watchlist = Arc::clone(&engine.implicit.watchlist);
         let dirs = engine.dirs.clone();
-        blocking(move || update_files(&dirs.work(alloc), &watchlist, store.as_ref(), &files)).await
+        blocking(move || update_files(&dirs.container_files(alloc), &watchlist, store.as_ref(), &files)).await
     }
 }
 

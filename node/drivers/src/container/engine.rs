@@ -32,8 +32,10 @@ mod queue;
 mod raw;
 mod release;
 mod restarts;
+mod reuse;
 mod routes;
 mod runtime;
+mod set_aside;
 mod space;
 mod stored;
 mod survey;
@@ -56,6 +58,7 @@ pub(crate) use digests::with_default_tag;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, FaultKind, StackName};
+use dunlin_gossip::time::Wall;
 use dunlin_host::gpus::Gpu;
 pub(super) use facts::{override_check, read_check};
 use futures_util::StreamExt;
@@ -65,6 +68,8 @@ pub use lookup::LOOKUP_TIMEOUT;
 use parking_lot::Mutex;
 pub(crate) use progress::list_pulled;
 use pulls::Pulls;
+pub(crate) use reuse::{Misfit, ReuseError};
+pub(crate) use set_aside::keep_set_aside_stopped;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -76,7 +81,9 @@ use super::implicit::ImplicitData;
 use super::main_process::Watches;
 use super::network::{Interfaces, Networks};
 use super::volumes;
+use crate::blocking::blocking;
 use crate::files::AllocDirs;
+use crate::files::runs::{Origin, Run};
 use crate::resolvers::Resolvers;
 use crate::{Faults, PublishOn};
 
@@ -127,6 +134,8 @@ pub(crate) struct Engine {
     pub(crate) networks: Networks,
     pub(super) clients: WaitingClients,
     pub(crate) watches: Watches,
+    /// Signals that a container has been set aside.
+    set_aside: tokio::sync::Notify,
 }
 
 /// The result of the last ping.
@@ -139,24 +148,27 @@ struct PingState {
     bridge: Option<(IpAddr, Instant)>,
 }
 
-/// A container of this node.
+/// A container of this node, and its latest run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ContainerInfo {
     pub(crate) alloc: AllocId,
     pub(crate) attempt: u32,
+    pub(crate) origin: Origin,
     pub(crate) id: String,
     /// The stack whose services the container resolves by their bare names.
     pub(crate) stack: Option<StackName>,
     pub(crate) state: State,
     /// True if the container may run only under a lease.
     pub(crate) is_leased: bool,
-    /// True if exit code 0 counts as completion, unless the engine has restarted since the container was created.
+    /// True if its exit may be final, unless the engine has restarted since the container started.
     pub(crate) may_be_done: bool,
     /// The data directory of the agent that created it ([`AllocDirs::data`]). Empty if an older release did.
     pub(crate) data: String,
-    /// The host's boot id at its creation. Empty if an older release created it.
+    /// The host's boot id at its start. Empty if an older release created it.
     pub(crate) boot: String,
     pub(crate) interfaces: Interfaces,
+    /// Set if it is set aside, and so belongs to no allocation: when it is removed.
+    pub(crate) expires: Option<Wall>,
 }
 
 /// The state of a container.
@@ -225,6 +237,7 @@ impl Engine {
             networks: Networks::default(),
             clients: WaitingClients::default(),
             watches: Watches::default(),
+            set_aside: tokio::sync::Notify::new(),
         }
     }
 
@@ -354,42 +367,66 @@ impl Engine {
             }
             _ => {
                 self.faults.clear(FaultKind::CONTAINER_STAYS, id);
+                self.set_run(id, None).await;
                 true
             }
         }
     }
 
-    /// Lists this node's containers, or one allocation's, running or not. Sorted by allocation and attempt.
+    /// Sets or deletes the record of a container's latest run. False if the next agent will not find that change.
+    pub(crate) async fn set_run(&self, id: &str, run: Option<Run>) -> bool {
+        let dirs = self.dirs.clone();
+        let container = id.to_owned();
+        let saved = blocking(move || run.map_or_else(|| dirs.remove_run(&container), |run| dirs.save_run(&run))).await;
+        saved.inspect_err(|error| tracing::warn!(id, %error, "cannot record the run of a container")).is_ok()
+    }
+
+    /// Lists the containers of this node's allocations, or of one, running or not. Sorted by allocation and attempt.
     pub(crate) async fn list(&self, alloc: Option<AllocId>) -> Result<Vec<ContainerInfo>, StartFailure> {
+        let mut found = self.list_created_by(alloc.map(|alloc| self.dirs.find_origin(alloc))).await?;
+        found.retain(|found| found.expires.is_none() && alloc.is_none_or(|alloc| alloc == found.alloc));
+        Ok(found)
+    }
+
+    /// Lists the containers that this node has created, or one allocation. It includes those that are set aside.
+    pub(crate) async fn list_created_by(&self, alloc: Option<AllocId>) -> Result<Vec<ContainerInfo>, StartFailure> {
         let docker = self.client()?;
         let mut labels = self.own_filter();
         labels.extend(alloc.map(|alloc| format!("{LABEL}alloc={alloc}")));
-        let listed = call(self.list_labelled(&docker, labels));
-        let mut found: Vec<ContainerInfo> = listed
-            .await
-            .map_err(|error| StartFailure::Other(describe_error(&error)))?
-            .iter()
-            .filter_map(read)
-            .collect();
+        let listed = call(self.list_labelled(&docker, labels)).await;
+        let listed = listed.map_err(|error| StartFailure::Other(describe_error(&error)))?;
+        let mut found: Vec<ContainerInfo> = listed.iter().filter_map(|container| self.read(container)).collect();
         found.sort_by_key(|found| (found.alloc, found.attempt));
         Ok(found)
+    }
+
+    /// Describes a container by its labels, and by the record of its latest run if it has one.
+    fn read(&self, container: &ContainerSummary) -> Option<ContainerInfo> {
+        let found = read_labels(container)?;
+        let Some(Run { alloc, attempt, boot, engine, expires, .. }) = self.dirs.find_run(&found.id) else {
+            return Some(found);
+        };
+        Some(ContainerInfo { alloc, attempt, boot, may_be_done: !engine.is_empty(), expires, ..found })
     }
 
     /// True if the engine is known to have no container of an allocation, not even from an earlier node on this host.
     pub(crate) async fn lacks_containers(&self, alloc: AllocId) -> bool {
         let Ok(docker) = self.client() else { return false };
         let labels = vec![format!("{LABEL}alloc={alloc}")];
-        call(self.list_labelled(&docker, labels)).await.is_ok_and(|found| found.is_empty())
+        self.dirs.find_run_of(alloc).is_none()
+            && call(self.list_labelled(&docker, labels)).await.is_ok_and(|found| found.is_empty())
     }
 
-    /// Returns a container's exit status, or none while it runs. Fails if the engine does not answer. A job that exits
-    /// with code 0 because the engine shut down has not completed, and is reported as lost.
+    /// Returns a container's exit status, or none while it runs. Fails if the engine does not answer. An exit that may
+    /// be final is reported as lost if the engine has restarted, because its shutdown may have been the cause.
     pub(crate) async fn exit_status(&self, id: &str) -> Result<Option<Exit>, StartFailure> {
         let docker = self.client()?;
         match call(self.inspect(&docker, id)).await {
             Ok(container) => {
                 let state = container.state.unwrap_or_default();
-                let never_ran = state.started_at.as_deref().is_none_or(|at| at.starts_with("0001-"));
+                let latest = self.dirs.find_run(id);
+                let is_earlier = |at: &str| latest.as_ref().is_some_and(|run| run.previous_start == at);
+                let never_ran = state.started_at.as_deref().is_none_or(|at| at.starts_with("0001-") || is_earlier(at));
                 let exit = match state.running {
                     Some(true) => return Ok(None),
                     _ if never_ran => Exit::Lost,
@@ -398,8 +435,8 @@ impl Engine {
                 // The engine also sets `oom_killed` if only a child was killed and the main process ran on.
                 let exit = if state.oom_killed == Some(true) && exit.is_kill() { Exit::OutOfMemory } else { exit };
                 let labels = container.config.and_then(|config| config.labels).unwrap_or_default();
-                let run = labels.get(&format!("{LABEL}engine")).filter(|run| exit.is_success() && !run.is_empty());
-                let Some(run) = run else { return Ok(Some(exit)) };
+                let run = latest.as_ref().map(|run| &run.engine).or_else(|| labels.get(&format!("{LABEL}engine")));
+                let Some(run) = run.filter(|run| exit != Exit::Lost && !run.is_empty()) else { return Ok(Some(exit)) };
                 let now = bridge::engine_run_id(&docker).await;
                 let is_another = *run != now.map_err(|error| StartFailure::Other(describe_error(&error)))?;
                 Ok(Some(if is_another { Exit::Lost } else { exit }))
@@ -424,12 +461,15 @@ fn start_failure(error: &Error, spec: &StartSpec) -> StartFailure {
     }
 }
 
-fn read(container: &ContainerSummary) -> Option<ContainerInfo> {
+fn read_labels(container: &ContainerSummary) -> Option<ContainerInfo> {
     let labels = container.labels.as_ref()?;
     let label = |name: &str| labels.get(&format!("{LABEL}{name}"));
+    let origin = Origin { alloc: AllocId::parse(label("alloc")?)?, attempt: label("attempt")?.parse().ok()? };
     Some(ContainerInfo {
-        alloc: AllocId::parse(label("alloc")?)?,
-        attempt: label("attempt")?.parse().ok()?,
+        alloc: origin.alloc,
+        attempt: origin.attempt,
+        origin,
+        expires: None,
         id: container.id.clone()?,
         stack: label("replica").and_then(|replica| StackName::new(replica.split_once('/')?.0).ok()),
         is_leased: label("lease").is_some_and(|lease| !lease.is_empty()),
@@ -464,7 +504,7 @@ mod tests {
             let labels = labels.map(|(key, value)| (format!("{LABEL}{key}"), value)).into();
             let container =
                 ContainerSummary { id: Some("0f".to_owned()), labels: Some(labels), ..ContainerSummary::default() };
-            read(&container).unwrap().is_leased
+            read_labels(&container).unwrap().is_leased
         };
         assert!(is_leased("majority") && !is_leased(""));
     }

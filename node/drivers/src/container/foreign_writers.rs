@@ -7,8 +7,8 @@ use dunlin_core::text::listed;
 use dunlin_gossip::model::{FaultKind, VolumeName};
 
 use super::calls::call;
-use super::offers::can_write;
 use super::report::{container_name, label};
+use super::running_writers::can_write;
 use crate::Drivers;
 
 /// The label with the cluster's id. The containers of another cluster on the same engine are foreign too.

@@ -25,8 +25,8 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::calls::{call, describe_error, status};
 use super::engine::Engine;
-use super::offers::can_write;
 use super::report::{OURS, label};
+use super::running_writers::can_write;
 use crate::Drivers;
 use crate::keeper::freeze::thaw_unless_held;
 

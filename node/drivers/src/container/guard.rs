@@ -128,6 +128,13 @@ impl Guards {
         }
     }
 
+    /// Ends a guard that has outlived its container's last run. It would kill the next one.
+    pub(crate) async fn end_leftover(&self, container: &str) {
+        if let Ok(guard) = Link::connect(&self.root.join(container)).await {
+            Lease { until: clock::now(), guard: Some(guard), report_at: None }.release().await;
+        }
+    }
+
     /// Kills all guarded containers, for when the engine cannot list them. Returns once none runs, or at the latest
     /// when any lease that an earlier agent could have granted has expired.
     pub(crate) async fn kill_all(&self) {

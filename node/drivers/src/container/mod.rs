@@ -30,6 +30,7 @@ mod renamed;
 pub(crate) mod report;
 mod request;
 pub(crate) mod resolv;
+mod running_writers;
 pub(crate) mod saved;
 pub(crate) mod shipments;
 pub(crate) mod task;

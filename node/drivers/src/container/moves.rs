@@ -228,6 +228,16 @@ impl Engine {
         Ok(())
     }
 
+    /// When a move, a promotion or a restore last put a copy in the place of this data, or of a folder around it.
+    pub(super) async fn find_last_installation(&self, name: &VolumeName) -> Option<std::time::SystemTime> {
+        let mut last = None;
+        for root in Path::new(&name.0).ancestors().map(|root| VolumeName(root.display().to_string())) {
+            let record = tokio::fs::metadata(self.dirs.moves().join(file_name(&root))).await;
+            last = last.max(record.and_then(|record| record.modified()).ok());
+        }
+        last
+    }
+
     /// Ends the seal of a copy, because an operator says that the data at its place is the right one.
     pub(super) async fn unseal(&self, name: &VolumeName) {
         let unsealed = name.clone();

@@ -9,6 +9,7 @@ mod namespace;
 mod routes;
 mod tag;
 
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,7 +18,8 @@ pub(crate) use attach::Interfaces;
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerCreateBody, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, NetworkCreateRequest, NetworkingConfig,
+    ContainerCreateBody, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, NetworkConnectRequest,
+    NetworkCreateRequest, NetworkDisconnectRequest, NetworkingConfig,
 };
 use bollard::query_parameters::InspectNetworkOptions;
 pub use cleanup::remove_docker_networks;
@@ -39,6 +41,8 @@ use crate::blocking::blocking;
 
 /// The label whose value is the name of the tunnel device that a Docker network belongs to.
 const TUNNEL_LABEL: &str = "dunlin.tunnel";
+/// The network of a container that started before its host had the service network.
+const DEFAULT_NETWORK: &str = "bridge";
 const NODE_LABEL: &str = "dunlin.node";
 /// Without this option, engines from version 28 on drop packets from the tunnel. Version 27 rejects it.
 const GATEWAY_MODE: (&str, &str) = ("com.docker.network.bridge.gateway_mode_ipv4", "nat-unprotected");
@@ -186,6 +190,36 @@ impl Engine {
         Ok(())
     }
 
+    /// Gives a stopped container the address that a request has. Of its other networks it keeps those that a user added.
+    pub(crate) async fn renew_address(
+        &self,
+        docker: &Docker,
+        id: &str,
+        networks: &HashMap<String, EndpointSettings>,
+        body: &ContainerCreateBody,
+    ) -> Result<(), Error> {
+        let mut wanted = body.networking_config.iter().flat_map(|config| config.endpoints_config.iter().flatten());
+        let Some((name, endpoint)) = wanted.find(|(_, endpoint)| endpoint.ipam_config.is_some()) else { return Ok(()) };
+        // The container names its network by an id, and somebody may have pruned that network.
+        let network_id = call(docker.inspect_network(name, None::<InspectNetworkOptions>)).await?.id;
+
+        let mut is_connected = false;
+        for (old_name, old) in networks {
+            let has_address = read_fixed_address(old) == read_fixed_address(endpoint);
+            if old_name == name && old.network_id == network_id && has_address {
+                is_connected = true;
+            } else if old_name == DEFAULT_NETWORK || is_service_network(old_name, old) {
+                let request = NetworkDisconnectRequest { container: id.to_owned(), force: Some(true) };
+                call(docker.disconnect_network(old_name, request)).await?;
+            }
+        }
+        if is_connected {
+            return Ok(());
+        }
+        let request = NetworkConnectRequest { container: id.to_owned(), endpoint_config: Some(endpoint.clone()) };
+        call(docker.connect_network(name, request)).await
+    }
+
     /// Creates the Docker network of this host's first usable subnet, if the host has one.
     pub(crate) async fn prepare_network(&self) -> Result<(), String> {
         let (Ok(link), Ok(docker)) = (self.link(), self.client()) else { return Ok(()) };
@@ -291,6 +325,16 @@ fn network_request(link: &NetworkLink, subnet: Ipv4Net, needs_mode: bool) -> Net
         labels: Some(labels.map(|(key, value)| (key.to_owned(), value)).into()),
         ..NetworkCreateRequest::default()
     }
+}
+
+/// True if a container's interface, running or not, is in the service network.
+pub(crate) fn is_service_network(name: &str, endpoint: &EndpointSettings) -> bool {
+    read_fixed_address(endpoint).is_some_and(|address| NameTag::is_docker_network(name, subnet_of(address)))
+}
+
+/// The address that a container has asked for. The engine remembers it while the container is stopped.
+fn read_fixed_address(endpoint: &EndpointSettings) -> Option<Ipv4Addr> {
+    endpoint.ipam_config.as_ref()?.ipv4_address.as_ref()?.parse().ok()
 }
 
 fn endpoint_at(address: Ipv4Addr) -> EndpointSettings {

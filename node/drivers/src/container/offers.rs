@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use bollard::Docker;
-use bollard::models::{ContainerSummary, SystemInfo, Volume};
-use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
+use bollard::models::{SystemInfo, Volume};
 use dunlin_core::contract::{FetchOutcome, MoveFailure, StartFailure, Transfer};
 use dunlin_core::data::backup::summary::Part;
 use dunlin_core::data::copies::verdict::OfferedData;
@@ -25,7 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::{call, describe_error, status};
 use super::engine::Engine;
-use super::report::{OURS, container_name, is_local, label, writes};
+use super::report::is_local;
+use super::running_writers::{Writers, check_writers};
 use super::volumes::sees_host;
 use crate::Drivers;
 use crate::files::AllocDirs;
@@ -510,7 +510,8 @@ impl Drivers {
     ) -> Result<Vec<CopiedRoot>, MoveFailure> {
         let (docker, _) = self.shared.engine.connect_for_copy().await?;
         let offer = self.offer_data(transfer, me, None).await?;
-        check_writers(&docker, &offer.names(), Writers::ForeignAnd(running_on)).await?;
+        let labelled = running_on.iter().map(|alloc| self.shared.engine.dirs.find_origin(*alloc)).collect();
+        check_writers(&docker, &offer.names(), Writers::ForeignAnd(&labelled)).await?;
         Ok(self.accept_data(&offer).await?)
     }
 
@@ -536,50 +537,6 @@ impl Drivers {
     }
 }
 
-/// The containers that must not write to data.
-#[derive(Clone, Copy)]
-enum Writers<'a> {
-    /// Those that dunlin did not start, and those of these allocations.
-    ForeignAnd(&'a BTreeSet<AllocId>),
-    All,
-}
-
-impl Writers<'_> {
-    fn includes(self, container: &ContainerSummary) -> bool {
-        let Self::ForeignAnd(allocs) = self else { return true };
-        label(container, OURS).and_then(AllocId::parse).is_none_or(|id| allocs.contains(&id))
-    }
-}
-
-/// True if a container can write to a volume or folder. Monitors mount the host's root, and do not count.
-pub(super) fn can_write(container: &ContainerSummary, name: &VolumeName) -> bool {
-    let writable = container.mounts.iter().flatten().filter(|mount| mount.rw == Some(true));
-    let mut sources = writable.filter_map(|mount| mount.source.as_ref());
-    writes(container, name) || sources.any(|source| source.len() > 1 && is_within(&name.0, source))
-}
-
-/// Docker reports the end of a container before it updates its list. An inspection waits for that update.
-async fn is_running(docker: &Docker, listed: &ContainerSummary) -> Result<bool, MoveFailure> {
-    let id = listed.id.as_deref().unwrap_or_default();
-    match call(docker.inspect_container(id, None::<InspectContainerOptions>)).await {
-        Ok(found) => Ok(found.state.and_then(|state| state.running) != Some(false)),
-        Err(error) if status(&error) == Some(404) => Ok(false),
-        Err(error) => Err(engine_failure(error)),
-    }
-}
-
-async fn check_writers(docker: &Docker, names: &BTreeSet<VolumeName>, which: Writers<'_>) -> Result<(), MoveFailure> {
-    let running = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(engine_failure)?;
-    for container in running.iter().filter(|it| which.includes(it)) {
-        if let Some(name) = names.iter().find(|name| can_write(container, name))
-            && is_running(docker, container).await?
-        {
-            return Err(permanent(format!("container {} writes to {}", container_name(container), name.describe())));
-        }
-    }
-    Ok(())
-}
-
 impl Engine {
     pub(super) async fn connect_for_copy(&self) -> Result<(Docker, SystemInfo), MoveFailure> {
         let docker =
@@ -596,37 +553,5 @@ impl Engine {
         }
         *last = Some((tokio::time::Instant::now(), info.clone()));
         Ok((docker, info))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bollard::API_DEFAULT_VERSION;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::UnixListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn listed_container_is_a_writer_only_while_it_runs() {
-        for is_running in [true, false] {
-            let folder = tempfile::tempdir().unwrap();
-            let socket = folder.path().join("engine.sock");
-            let listener = UnixListener::bind(&socket).unwrap();
-            let list = r#"[{"Id": "1", "Mounts": [{"Source": "/srv", "RW": true}]}]"#.to_owned();
-            let details = format!(r#"{{"State": {{"Running": {is_running}}}}}"#);
-            tokio::spawn(async move {
-                for body in [list, details] {
-                    let (mut stream, _) = listener.accept().await.unwrap();
-                    assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
-                    let answer = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
-                    stream.write_all(answer.as_bytes()).await.unwrap();
-                }
-            });
-
-            let docker = Docker::connect_with_unix(socket.to_str().unwrap(), 30, API_DEFAULT_VERSION).unwrap();
-            let checked = check_writers(&docker, &[VolumeName("/srv".to_owned())].into(), Writers::All).await;
-            assert_eq!(checked.is_err(), is_running, "{checked:?}");
-        }
     }
 }

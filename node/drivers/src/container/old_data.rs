@@ -106,7 +106,7 @@ impl Drivers {
 
         self.shared.engine.forget_data(&name).await;
         if !name.is_folder()
-            && let Err(why) = self.remove_volume(&name.0).await
+            && let Err(why) = self.shared.engine.remove_volume(&name.0).await
         {
             tracing::warn!(%name, why, "cannot remove a volume whose old data is saved; it stays, empty");
         }

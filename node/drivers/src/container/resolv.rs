@@ -19,6 +19,7 @@ use nix::errno::Errno;
 use super::calls::status;
 use super::dns::DnsSettings;
 use super::engine::Engine;
+use super::saved;
 use crate::blocking::blocking;
 use crate::keeper::mounts;
 use crate::resolv_conf::{self, RESOLV_CONF, ResolvConf};
@@ -90,6 +91,16 @@ impl Engine {
         create(body).await
     }
 
+    /// Gives a stopped container the name servers for its next start. It keeps the old ones if that fails.
+    pub(crate) async fn renew_resolv_conf(&self, spec: &StartSpec) {
+        let names = self.resolvers.conf_for_container(spec.alloc, &spec.replica.service.stack, spec.workload.options());
+        if let Some(names) = names
+            && let Err(error) = self.write(spec, names.to_string()).await
+        {
+            tracing::warn!(alloc = %spec.alloc, %error, "cannot update the name servers in resolv.conf");
+        }
+    }
+
     /// Writes the `resolv.conf` into the attempt's directory, as for a process, and returns its path.
     async fn write(&self, spec: &StartSpec, text: String) -> io::Result<PathBuf> {
         let dirs = self.dirs.clone();
@@ -115,7 +126,7 @@ impl Engine {
         options: &[ContainerOption],
     ) {
         let names = self.resolvers.conf_for_running_container(alloc, stack, options);
-        let (Some(names), dir) = (names, self.dirs.attempt(alloc, attempt)) else { return };
+        let (Some(names), dir) = (names, self.dirs.container_attempt(alloc, attempt)) else { return };
         let write = move || match dir.join(mounts::RESOLV_FILE).exists()
             && !is_changed_by_container(&dir)?
             && is_better(&dir, &names)
@@ -131,7 +142,7 @@ impl Engine {
     /// Removes the files of an allocation whose containers have exited.
     pub(crate) async fn forget(&self, alloc: AllocId) {
         let dirs = self.dirs.clone();
-        if let Err(error) = blocking(move || dirs.forget(alloc)).await {
+        if let Err(error) = blocking(move || saved::forget(&dirs, alloc).and_then(|()| dirs.forget(alloc))).await {
             tracing::warn!(%alloc, %error, "its files could not be removed");
         }
     }

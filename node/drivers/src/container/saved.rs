@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
-use dunlin_core::contract::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec, StoppedContainer};
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,7 @@ use super::engine::{ContainerInfo, Engine, State};
 use super::main_process::MainProcess;
 use super::network::Interfaces;
 use crate::blocking::blocking;
+use crate::files::runs::Origin;
 use crate::files::{AllocDirs, make_private};
 use crate::keeper::record;
 
@@ -26,6 +27,7 @@ const ADDRESS: &str = "address.json";
 const GUARDED: &str = "guarded.json";
 const PROCESS: &str = "process.json";
 const RUNNING: &str = "running.json";
+const STOPPED: &str = "stopped.json";
 
 /// A container that was running when an agent last saw it.
 #[derive(Serialize, Deserialize)]
@@ -121,6 +123,30 @@ impl Engine {
         }
     }
 
+    /// Records that an allocation's container waits for a later claim, or that it no longer does.
+    pub(super) async fn save_stopped(&self, alloc: AllocId, stopped: Option<StoppedContainer>) {
+        let dir = self.dirs.work(alloc);
+        let save = move || match stopped {
+            Some(stopped) => make_private(&dir).and_then(|()| {
+                AtomicFile::new(&dir.join(STOPPED)).write(&serde_json::to_vec(&stopped)?, Durability::New)
+            }),
+            None => ignore_missing(fs::remove_file(dir.join(STOPPED))),
+        };
+        if let Err(error) = blocking(save).await {
+            tracing::warn!(%alloc, %error, "cannot record whether its container waits for the next start");
+        }
+    }
+
+    /// Loads the containers that wait for a later claim.
+    pub(crate) async fn load_stopped(&self) -> Vec<StoppedContainer> {
+        let dirs = self.dirs.clone();
+        let load = move || {
+            let allocs = dirs.allocs().filter(|alloc| dirs.has_container_files(*alloc));
+            Ok(allocs.filter_map(|alloc| read(&dirs.work(alloc), STOPPED).ok()).collect())
+        };
+        blocking(load).await.unwrap_or_default()
+    }
+
     /// Loads the containers that were running when the previous agent exited.
     pub(crate) async fn load_running(&self) -> Vec<ContainerInfo> {
         let dirs = self.dirs.clone();
@@ -142,7 +168,32 @@ fn read_running(dirs: &AllocDirs, alloc: AllocId, this_boot: &str) -> Option<Con
     let address: Option<(u32, Ipv4Addr)> = read(&dirs.work(alloc), ADDRESS).ok();
     let interfaces = Interfaces::at(address.filter(|(of, _)| *of == attempt).map(|(_, address)| address));
     let state = State::Running;
-    Some(ContainerInfo { alloc, attempt, id, stack, state, is_leased: false, may_be_done, data, boot, interfaces })
+    let origin = dirs.find_run(&id).map_or(Origin { alloc, attempt }, |run| run.origin);
+    let is_leased = false;
+    let expires = None;
+    Some(ContainerInfo {
+        alloc,
+        attempt,
+        origin,
+        id,
+        stack,
+        state,
+        is_leased,
+        may_be_done,
+        data,
+        boot,
+        interfaces,
+        expires,
+    })
+}
+
+/// Deletes the records that would make the next agent report a forgotten allocation. Its folder may stay. Blocks.
+pub(super) fn forget(dirs: &AllocDirs, alloc: AllocId) -> io::Result<()> {
+    // The folder of a process holds the user's files.
+    if !dirs.has_container_files(alloc) {
+        return Ok(());
+    }
+    [STOPPED, RUNNING].iter().try_for_each(|name| ignore_missing(fs::remove_file(dirs.work(alloc).join(name))))
 }
 
 fn write(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {

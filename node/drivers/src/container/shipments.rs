@@ -78,7 +78,7 @@ fn unpack(dirs: &AllocDirs, watchlist: &Watchlist, store: Option<&Store>, spec: 
         seed_folder(Path::new(&seed.source), &seed.tree).map_err(named)?;
     }
     dirs.make(spec.alloc, spec.attempt)?;
-    let work = dirs.work(spec.alloc);
+    let work = dirs.container_files(spec.alloc);
     let _lock = lock_copies(&work)?;
     let folder = work.join(SHIPMENTS);
     remove_tree(&folder)?;

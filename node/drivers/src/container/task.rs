@@ -1,12 +1,14 @@
 //! The task of one container allocation, which starts, watches and stops its container.
 //!
-//! The engine holds the state: labels show who owns a container, and its status shows how it exited. Containers are
-//! kept for their output: the last attempt's until the allocation is forgotten, the previous one until the next start.
+//! The engine holds the state: labels show who owns a container, and its status shows how it exited. An allocation has
+//! one container, which each of its runs starts again. It may take that over from an earlier allocation of its replica.
 //!
 //! A leased container has a guard ([`guard`]) from before its start until its exit. Without one it is killed,
 //! also if a user starts it again.
 
+mod ending;
 mod guarding;
+mod launch;
 mod live;
 mod output;
 mod reports;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
-use dunlin_gossip::model::{AllocId, StopPolicy, Workload};
+use dunlin_gossip::model::{AllocId, StopPolicy};
 use live::Live;
 pub(crate) use output::send;
 use tokio::sync::{mpsc, watch};
@@ -25,13 +27,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::CALL_TIMEOUT;
-use super::engine::{ContainerInfo, CreateError, Engine, RETRY_PAUSE, State, list_pulled};
-use super::guard::{self, GuardNews, Guards, Lease};
+use super::engine::{ContainerInfo, Engine, RETRY_PAUSE, State};
+use super::guard::{self, GuardNews, Guards};
 use super::hooks;
 use super::main_process::ProcessWatch;
 use super::saved;
-use crate::TaskCommand;
 use crate::keeper::record;
+use crate::{End, TaskCommand};
 
 /// The interval at which SIGKILL is repeated until a container exits.
 const KILL_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,7 +59,8 @@ pub(crate) struct ContainerTask {
     ended_watch: JoinSet<()>,
     /// Reports the facts about an adopted container.
     inspection: JoinSet<()>,
-    forget: bool,
+    /// Set once the claim has ended, until the container has exited.
+    end: Option<End>,
     /// Another node's name server. When it changes, the container's `resolv.conf` is updated.
     name_servers: watch::Receiver<Option<IpAddr>>,
 }
@@ -92,7 +95,7 @@ impl ContainerTask {
             needs_guard: false,
             ended_watch: JoinSet::new(),
             inspection: JoinSet::new(),
-            forget: false,
+            end: None,
             name_servers,
         }
     }
@@ -102,12 +105,12 @@ impl ContainerTask {
         let alloc = found.alloc;
         let attempt = found.attempt;
         let network_address = found.interfaces.address();
-        // A host shutdown may have stopped the container, so exit code 0 from an earlier boot is not a completion.
+        // A host shutdown may have stopped the container, so an exit from an earlier boot is never final.
         let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
         let exit = match found.state {
             State::Running => None,
             State::Created | State::Exited => match timeout_at(until, self.engine.exit_status(&found.id)).await {
-                Ok(Ok(Some(exit))) if is_older && exit.is_success() => Some(Exit::Lost),
+                Ok(Ok(Some(exit))) if is_older && (exit.is_success() || found.may_be_done) => Some(Exit::Lost),
                 Ok(Ok(exit)) => exit,
                 // The task reads the status later. If the container never started, that would be a false 0.
                 Ok(Err(_)) | Err(_) => (found.state == State::Created || is_older).then_some(Exit::Lost),
@@ -160,12 +163,13 @@ impl ContainerTask {
             self.inspection = self.report_adopted(live.attempt, &live.id);
         }
         loop {
-            if self.forget && self.live.is_none() {
-                self.remove_all().await;
+            if self.live.is_none()
+                && let Some(end) = self.end.take()
+                && self.finish(end).await
+            {
                 if retire(self.alloc, &commands) {
                     return;
                 }
-                self.forget = false;
                 self.last = None;
                 self.watch_ended();
             }
@@ -204,7 +208,7 @@ impl ContainerTask {
                 }
                 Wake::Command(TaskCommand::Guard { attempt, until }) => self.set_guard(attempt, until).await,
                 Wake::Command(TaskCommand::Resume { attempt, until }) => self.resume(attempt, until).await,
-                Wake::Command(TaskCommand::Forget) => self.forget().await,
+                Wake::Command(TaskCommand::End(end)) => self.end(end).await,
                 Wake::Overdue => self.on_overdue(),
                 Wake::Guard(news) => self.on_guard_news(news).await,
                 Wake::NameServerChanged => {
@@ -236,7 +240,7 @@ impl ContainerTask {
     async fn start(&mut self, spec: StartSpec, commands: &mut Inbox) {
         let alloc = self.alloc;
         let attempt = spec.attempt;
-        self.forget = false;
+        self.end = None;
         let event = match (&self.live, self.last) {
             (Some(live), _) if live.attempt == attempt => DriverEvent::Started { alloc, attempt, instance: None },
             (Some(live), _) => {
@@ -245,6 +249,7 @@ impl ContainerTask {
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
             (None, _) => {
+                self.engine.save_stopped(alloc, None).await;
                 let launched = self.launch_with_retry(&spec, commands).await;
                 self.engine.finish_start(alloc, matches!(launched, Ok(Some(_)))).await;
                 match launched {
@@ -267,185 +272,6 @@ impl ContainerTask {
             }
         };
         self.emit(event).await;
-    }
-
-    /// Creates and starts a container. Returns none if the start was cancelled.
-    async fn launch(&mut self, spec: &StartSpec, commands: &mut Inbox) -> Result<Option<Live>, StartFailure> {
-        if let Some(running) = self.remove_previous(spec.attempt).await? {
-            self.inspection = self.report_adopted(running.attempt, &running.id);
-            return Ok(Some(self.track(running).await));
-        }
-        let mut lease = spec.lease.map(Lease::new);
-        let engine = Arc::clone(&self.engine);
-        match self.await_or_cancel(engine.wait_for_rules(spec), spec.attempt, &mut lease, commands).await {
-            Some(applied) => applied?,
-            None => return Ok(None),
-        }
-        let pulled = list_pulled(&spec.workload);
-        let files =
-            engine.report_pulls(self.alloc, pulled.clone(), self.events.clone(), engine.fetch_files(&spec.workload));
-        match self.await_or_cancel(files, spec.attempt, &mut lease, commands).await {
-            Some(fetched) => fetched?,
-            None => return Ok(None),
-        }
-        let id = match self.engine.create_container(spec).await {
-            Ok(id) => id,
-            Err(CreateError::Failed(failure)) => return Err(failure),
-            Err(CreateError::NoImage) => {
-                let Workload::Docker(image) = &spec.workload else { return Err(StartFailure::NoDriver) };
-                let pull = engine.pull(&image.image, image.may_pull());
-                let pull = engine.report_pulls(self.alloc, pulled, self.events.clone(), pull);
-                match self.await_or_cancel(pull, spec.attempt, &mut lease, commands).await {
-                    Some(pulled) => pulled?,
-                    None => return Ok(None),
-                }
-                self.engine.create_container(spec).await.map_err(|why| match why {
-                    CreateError::Failed(failure) => failure,
-                    CreateError::NoImage => StartFailure::Other(format!(
-                        "image {} was pulled and is not there: does it exist for this platform?",
-                        image.image
-                    )),
-                })?
-            }
-        };
-        let options = saved::needed_later(spec);
-        let expected = self.engine.expect_dns_client(&options);
-        let mut started = self.start_container(&id, spec, &mut lease, commands).await;
-        let _dns = self.engine.register_dns_client(&id, &options, expected, None);
-        if matches!(started, Ok(true)) {
-            started = self.post_start(&id, spec, &mut lease, commands).await;
-        }
-        if matches!(started, Ok(true)) {
-            let stack = Some(spec.replica.service.stack.clone());
-            let attempt = spec.attempt;
-            let may_be_done = spec.may_be_done;
-            let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
-            return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns }));
-        }
-        let is_gone = self.engine.remove(&id).await;
-        if !is_gone {
-            // An engine that has died during the start may have left it running, and nothing would watch it.
-            guard::kill_now(&id).await;
-        }
-        match &mut lease {
-            Some(lease) if is_gone => lease.release().await,
-            // The engine may still start it. So keep the guard, and report nothing until the lease has expired.
-            Some(lease) => lease.abandon().await,
-            None => {}
-        }
-        started.map(|_called_off| None)
-    }
-
-    /// Starts a created container, a leased one only after its guard is running. Returns false if cancelled.
-    async fn start_container(
-        &mut self,
-        id: &str,
-        spec: &StartSpec,
-        lease: &mut Option<Lease>,
-        commands: &mut Inbox,
-    ) -> Result<bool, StartFailure> {
-        self.report_new(id, spec).await?;
-        let engine = Arc::clone(&self.engine);
-        // While the engine created the container, its claim may have been lost or its lease extended.
-        let connected = self.await_or_cancel(engine.connect_client(id, spec), spec.attempt, lease, commands).await;
-        if connected.transpose()? != Some(true) {
-            return Ok(false);
-        }
-        if lease.is_none() {
-            return engine.start_container(id, spec).await.map(|()| true);
-        }
-        if let Some(held) = lease {
-            self.guards.start(id, held, !spec.keeps_lease).await?;
-        }
-        match self.await_or_cancel(engine.start_container(id, spec), spec.attempt, lease, commands).await {
-            Some(started) => started?,
-            None => return Ok(false),
-        }
-        // The guard cannot see a container that has already exited, which is no error.
-        let is_known = self.guards.find(id).await.is_some()
-            || timeout(EXIT_REPORT_TIMEOUT, engine.wait_for_exit(id)).await.is_ok();
-        if is_known { Ok(true) } else { Err(guard::cannot_guard()) }
-    }
-
-    /// Runs the `post_start` hooks. Stops the container gracefully if one fails or the start is cancelled (false).
-    async fn post_start(
-        &mut self,
-        id: &str,
-        spec: &StartSpec,
-        lease: &mut Option<Lease>,
-        commands: &mut Inbox,
-    ) -> Result<bool, StartFailure> {
-        let engine = Arc::clone(&self.engine);
-        let hooks = hooks::post_start(spec.workload.options());
-        if hooks.is_empty() {
-            return Ok(true);
-        }
-        let outcome = match self.await_or_cancel(engine.run_post_start(id, hooks), spec.attempt, lease, commands).await
-        {
-            Some(Ok(())) => return Ok(true),
-            Some(Err(why)) => Err(StartFailure::Other(why)),
-            None => Ok(false),
-        };
-        if engine.signal(id, &spec.stop.signal).await {
-            // The caller removes the container, which kills it if it still runs.
-            let _ended = timeout(spec.stop.grace.min(YEAR), engine.wait_for_exit(id)).await;
-        }
-        outcome
-    }
-
-    /// Awaits `work`, which may take minutes, while handling stops and lease extensions. Queued commands are handled
-    /// first. Returns none if the start was cancelled.
-    async fn await_or_cancel<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-        attempt: u32,
-        lease: &mut Option<Lease>,
-        commands: &mut Inbox,
-    ) -> Option<T> {
-        let mut work = std::pin::pin!(work);
-        loop {
-            let command = tokio::select! {
-                biased;
-                command = commands.recv() => command,
-                done = &mut work => return Some(done),
-            };
-            match command {
-                Some(TaskCommand::Start(again)) if again.attempt == attempt => {}
-                // The core repeats it.
-                Some(TaskCommand::Guard { .. } | TaskCommand::Resume { .. }) => {}
-                Some(TaskCommand::Extend(until)) => {
-                    if let Some(lease) = lease {
-                        lease.extend(until).await;
-                    }
-                }
-                Some(TaskCommand::Start(other)) => {
-                    let failure = StartFailure::Other(format!("run {attempt} of this replica has not ended yet"));
-                    self.emit(DriverEvent::StartFailed { alloc: self.alloc, attempt: other.attempt, failure }).await;
-                }
-                Some(TaskCommand::Forget) => {
-                    self.forget = true;
-                    return None;
-                }
-                Some(TaskCommand::Stop(_)) | None => return None,
-            }
-        }
-    }
-
-    /// Stops and removes the allocation's earlier containers, except the newest exited one. Adoption misses a running
-    /// container if the engine is down at that time. If such a container is this very attempt, it is returned.
-    async fn remove_previous(&self, attempt: u32) -> Result<Option<ContainerInfo>, StartFailure> {
-        let mut found = self.engine.list(Some(self.alloc)).await?;
-        if let Some(newest) = found.pop_if(|newest| newest.attempt == attempt && newest.state == State::Running) {
-            return Ok(Some(newest));
-        }
-        let _kept = found.pop_if(|newest| newest.attempt < attempt && newest.state == State::Exited);
-        for old in found {
-            if !self.engine.stop_and_remove(&old).await {
-                let text = format!("run {} of this replica could not be removed", old.attempt);
-                return Err(StartFailure::Other(text));
-            }
-        }
-        Ok(None)
     }
 
     async fn stop(&mut self, policy: &StopPolicy) {
@@ -477,8 +303,8 @@ impl ContainerTask {
         }
     }
 
-    async fn forget(&mut self) {
-        self.forget = true;
+    async fn end(&mut self, end: End) {
+        self.end = Some(end);
         match &mut self.live {
             Some(live) if live.may_be_paused() => live.kill().await,
             Some(live) => live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL),
@@ -488,8 +314,8 @@ impl ContainerTask {
 
     async fn on_exit(&mut self, exit: Exit) {
         let Some(mut live) = self.live.take() else { return };
-        let exit = match exit.is_success() && live.may_be_done && live.stop.is_none() {
-            true => self.verify_success(&live.id).await,
+        let exit = match exit != Exit::Lost && live.may_be_done && live.stop.is_none() {
+            true => self.verify_exit(&live.id, exit, live.process.needs_exit_code()).await,
             false if exit.is_kill() && live.stop.is_none() && self.is_out_of_memory(&live.id).await => {
                 Exit::OutOfMemory
             }
@@ -517,39 +343,19 @@ impl ContainerTask {
         matches!(timeout(EXIT_REPORT_TIMEOUT, self.engine.exit_status(id)).await, Ok(Ok(Some(Exit::OutOfMemory))))
     }
 
-    /// Verifies an exit with code 0 that this agent did not request. An engine shutdown may have caused it; the engine
-    /// is then away for a while and returns with a new run id. If that is unclear at the timeout, the exit counts as
-    /// lost: running a job twice is better than never.
-    async fn verify_success(&self, id: &str) -> Exit {
+    /// Verifies an exit that may be final, and that this agent did not request. An engine shutdown may have caused it;
+    /// the engine is then away for a while and returns with a new run id. If that is unclear at the timeout, the exit
+    /// counts as lost: running a job twice is better than never. Without `awaits_engine`, it counts as lost at once.
+    async fn verify_exit(&self, id: &str, exit: Exit, awaits_engine: bool) -> Exit {
         let confirmed = async {
             loop {
-                if let Ok(ended) = self.engine.exit_status(id).await {
-                    break ended.unwrap_or(Exit::Code(0));
+                match self.engine.exit_status(id).await {
+                    Ok(ended) => break ended.unwrap_or(exit),
+                    Err(_) if awaits_engine => sleep(RETRY_PAUSE).await,
+                    Err(_) => break Exit::Lost,
                 }
-                sleep(RETRY_PAUSE).await;
             }
         };
         timeout(CALL_TIMEOUT, confirmed).await.unwrap_or(Exit::Lost)
-    }
-
-    /// Removes the files and then the containers. In the other order, a crash in between would leave secrets behind.
-    async fn remove_all(&self) {
-        output::save(&self.engine, self.alloc).await;
-        let listed = self.engine.list(Some(self.alloc)).await;
-        for old in listed.iter().flatten() {
-            // This is much faster while the files that the container mounts are there.
-            let _removal_tries_again = self.engine.rescue_journals(&old.id).await;
-        }
-        self.engine.forget(self.alloc).await;
-        match listed {
-            Ok(found) => {
-                for old in found {
-                    self.engine.remove(&old.id).await;
-                }
-            }
-            Err(failure) => {
-                tracing::warn!(alloc = %self.alloc, ?failure, "cannot remove its containers until the engine answers")
-            }
-        }
     }
 }

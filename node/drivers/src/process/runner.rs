@@ -254,7 +254,7 @@ impl Runner {
             }
             // A process mounts no data.
             TaskCommand::Guard { .. } | TaskCommand::Resume { .. } => {}
-            TaskCommand::Forget => {
+            TaskCommand::End(_) => {
                 self.forget = true;
                 if self.live.is_some() {
                     self.stop(Request::Kill, Duration::ZERO).await;

@@ -251,6 +251,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
             working_dir: None,
             options: Vec::new(),
         }),
+        reuse: Default::default(),
         names: Default::default(),
         labels: BTreeMap::new(),
         check_overrides: None,

@@ -166,6 +166,8 @@ async fn ended_container_is_killed_if_a_user_starts_it() {
     }
 
     let script = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done";
+    // Another command needs another container. The first is set aside, because it has a file.
+    docker(&["cp", "/etc/hostname", &format!("{id}:/file")]).unwrap();
     host.run(leased(&host, 2, &image.name, script, HOUR)).await;
     host.wait_for_log("ready").await;
     docker(&["start", &id]).unwrap();

@@ -218,6 +218,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         routed: Vec::new(),
         network_address: None,
         host_ips: Default::default(),
+        reuse: Default::default(),
         names: Default::default(),
         labels: BTreeMap::new(),
         check_overrides: None,

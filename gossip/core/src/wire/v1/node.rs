@@ -44,6 +44,7 @@ record!(NodeHeader {
         12 => exposure,
         13 => port_openings,
         14 => knows_sites,
+        15 => stopped,
     }
 });
 

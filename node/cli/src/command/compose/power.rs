@@ -110,12 +110,22 @@ fn send_start(stack: &Stack<'_>, services: Vec<String>) -> Result<WrittenBody, F
 }
 
 pub(super) fn send_restart(stack: &Stack<'_>, services: Vec<String>) -> Result<WrittenBody, Failure> {
+    order_restart(stack, services, false)
+}
+
+/// Gives services new containers. A stopped service gets its own when it starts.
+pub(super) fn send_recreate(stack: &Stack<'_>, services: Vec<String>) -> Result<WrittenBody, Failure> {
+    order_restart(stack, services, true)
+}
+
+fn order_restart(stack: &Stack<'_>, services: Vec<String>, recreate: bool) -> Result<WrittenBody, Failure> {
     if services.is_empty() {
         return Ok(WrittenBody::default());
     }
-    let body = RestartBody { services, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
+    let body = RestartBody { services, recreate, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
     let restarted = stack.client.send(RestartServices, &body, WRITE_TIMEOUT)?;
-    stack.report(&format!("restarting {}", restarted.services.join(", ")));
+    let verb = if recreate { "recreating" } else { "restarting" };
+    stack.report(&format!("{verb} {}", restarted.services.join(", ")));
     confirm(restarted.written)
 }
 

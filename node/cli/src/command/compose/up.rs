@@ -42,6 +42,16 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
         let ended = power::list_ended(stack, &before)?;
         // A deploy keeps the size of a service that autoscales.
         let pins: Vec<String> = args.scale.iter().filter(|pair| is_autoscaled(&selection, pair)).cloned().collect();
+        let must_recreate = |row: &ServiceRow| {
+            let is_named = stack.named.is_empty() || is_named(short_name(row));
+            !row.is_cron() && if is_named { args.force_recreate } else { args.always_recreate_deps }
+        };
+        // The deploy starts stopped services and retries failed jobs. A later order would interrupt those runs.
+        let is_started_by_deploy = |row: &ServiceRow| {
+            row.stopped_replicas.is_some() || (row.is_job() && row.state() == Some(ServiceState::Failed))
+        };
+        let stopped = before.iter().filter(|row| must_recreate(row) && row.stopped_replicas.is_some());
+        power::send_recreate(stack, power::keys_of(stopped))?;
         let written = deploy(stack, selection, args.builds, &source)?;
         scale(stack, &pins)?;
         // The result of an earlier run must not pass for a new one.
@@ -49,16 +59,14 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
             let mut named = stack.named.iter().chain(&args.attached.exit_code_from);
             row.state() == Some(ServiceState::Complete) && named.any(|name| name == short_name(row))
         };
-        let is_forced = |row: &ServiceRow| {
-            let is_named = stack.named.is_empty() || is_named(short_name(row));
-            let is_wanted = if is_named { args.force_recreate } else { args.always_recreate_deps };
-            // The deploy has retried a failed job already, and a restart would interrupt that run.
-            let is_retried = row.is_job() && row.state() == Some(ServiceState::Failed);
-            is_wanted && !is_retried && !row.is_cron() && row.stopped_replicas.is_none()
-        };
         before.retain(|row| written.revisions.get(&row.service) == Some(&row.revision));
-        before.retain(|row| is_forced(row) || is_asked_for(row) || ended.contains(&row.service));
-        let restarted = power::send_restart(stack, power::keys_of(&before))?;
+        let (forced, mut others): (Vec<_>, Vec<_>) =
+            before.iter().partition(|row| must_recreate(row) && !is_started_by_deploy(row));
+        others.retain(|row| is_asked_for(row) || ended.contains(&row.service));
+        let recreated = power::send_recreate(stack, power::keys_of(forced))?;
+        let restarted = power::send_restart(stack, power::keys_of(others))?;
+        let revisions = recreated.revisions.clone().into_iter().chain(restarted.revisions.clone()).collect();
+        let restarted = WrittenBody { revisions, ..recreated.and(restarted) };
         let revisions = written.revisions.clone().into_iter().chain(restarted.revisions.clone()).collect();
         WrittenBody { revisions, ..written.and(restarted) }
     };

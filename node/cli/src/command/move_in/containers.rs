@@ -9,7 +9,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dunlin_api::percent_encode;
-use dunlin_core::view::mounts::{is_within, normalize};
+use dunlin_core::own_files;
+use dunlin_core::view::mounts::normalize;
 use serde_json::{Value, json};
 
 use crate::command::image::engine;
@@ -22,18 +23,6 @@ const LABEL: &str = "com.docker.compose.";
 const MARK: &str = ".moving-in.";
 /// The repository of the images that keep the files which removed containers had outside their volumes.
 pub(super) const KEPT_FILES: &str = "dunlin-moved-in";
-/// The folders whose files no program expects to last, and the engine's own init.
-const TRANSIENT: [&str; 9] = [
-    "/dev",
-    "/run",
-    "/sbin/docker-init",
-    "/tmp",
-    "/usr/sbin/docker-init",
-    "/var/cache",
-    "/var/log",
-    "/var/run",
-    "/var/tmp",
-];
 
 /// The timeout for a request, beyond the time that a container may take to stop.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -199,19 +188,11 @@ fn read_mounts(container: &Value) -> BTreeMap<String, Mount> {
     items(&container["Mounts"]).filter_map(read).collect()
 }
 
-/// Selects the new and changed files among the engine's list of changes, which also has each folder above them.
+/// Selects the new and changed files among the engine's list of changes.
 fn select_own_files(changes: &Value, mounts: &BTreeMap<String, Mount>) -> Vec<String> {
     const DELETED: u64 = 2;
-    let paths = || items(changes).filter_map(|change| change["Path"].as_str());
-    let folders: BTreeSet<&str> = paths().filter_map(|path| Some(path.rsplit_once('/')?.0)).collect();
-    let mut files: Vec<String> =
-        items(changes).filter(|change| change["Kind"] != DELETED).map(|change| text(&change["Path"])).collect();
-    files.retain(|path| {
-        let mut elsewhere = TRANSIENT.into_iter().chain(mounts.keys().map(String::as_str));
-        !folders.contains(path.as_str()) && !elsewhere.any(|folder| is_within(path, folder))
-    });
-    files.sort();
-    files
+    let changes: Vec<_> = items(changes).map(|change| (text(&change["Path"]), change["Kind"] == DELETED)).collect();
+    own_files::select(&changes, &mounts.keys().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// The name of a parked container, such as `shop-db-1.moving-in.running.always.0`.

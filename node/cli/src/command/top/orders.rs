@@ -68,9 +68,9 @@ impl Action {
             Self::Rollout(order) => {
                 client.send(OrderRollout, &RolloutBody { service: name, order, ack, timeout_ms }, timeout)
             }
-            Self::Restart => {
-                Ok(client.send(RestartServices, &RestartBody { services, ack, timeout_ms }, timeout)?.written)
-            }
+            Self::Restart => Ok(client
+                .send(RestartServices, &RestartBody { services, recreate: false, ack, timeout_ms }, timeout)?
+                .written),
             Self::Stop => client.send(StopServices, &StopBody { services, grace_ms: None, ack, timeout_ms }, timeout),
             Self::Start => client.send(StartServices, &StartBody { services, ack, timeout_ms }, timeout),
             Self::Scale { replicas, .. } => {

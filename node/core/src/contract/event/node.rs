@@ -66,6 +66,8 @@ coded_enum! {
         "engine-warning" => EngineWarning { service: String, text: String },
         /// A database that is mounted as a single file goes on without its journal, which stays in an archive.
         "journal-set-aside" => JournalSetAside { file: String, archive: String },
+        /// A replica goes on without its container, which stays for a week because it has files of its own.
+        "container-set-aside" => ContainerSetAside { replica: String, container: String },
         /// Too many events occurred at once, and some are missing.
         "events-dropped" => EventsDropped { count: u64 },
     }
@@ -92,6 +94,7 @@ impl NodeEvent {
             | Self::WrongDigest { .. }
             | Self::EngineWarning { .. }
             | Self::JournalSetAside { .. }
+            | Self::ContainerSetAside { .. }
             | Self::EventsDropped { .. } => NoticeLevel::Warn,
             Self::DiskFailed { .. }
             | Self::HostFailed { .. }
@@ -166,6 +169,9 @@ impl fmt::Display for NodeEvent {
             Self::EngineWarning { service, text } => write!(f, "the container engine warns about {service}: {text}"),
             Self::JournalSetAside { file, archive } => {
                 write!(f, "{file} goes on without its journal, and may lack the writes in {archive}")
+            }
+            Self::ContainerSetAside { replica, container } => {
+                write!(f, "{replica} has a new container; the old one, {container}, keeps its files for a week")
             }
             Self::EventsDropped { count } => write!(f, "dropped {count} events: too many occurred at once"),
         }

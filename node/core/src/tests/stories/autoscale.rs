@@ -171,7 +171,8 @@ fn restart_leaves_an_earlier_scale_that_it_has_not_seen() {
     cluster.run(Duration::from_secs(30));
     written(&scale(&mut cluster, 9));
     cluster.run(Duration::from_secs(5));
-    let restart = Request::Restart { services: [key("web")].into(), ack: Ack::Nodes(1), timeout: TIMEOUT };
+    let restart =
+        Request::Restart { services: [key("web")].into(), recreates: false, ack: Ack::Nodes(1), timeout: TIMEOUT };
     let request = cluster.request(1, restart);
     written(&cluster.reply(request));
     cluster.cut.clear();

@@ -56,6 +56,7 @@ mod stand_ins;
 mod standby_images;
 mod standby_sites;
 mod startup;
+mod stopped_containers;
 mod stops;
 mod together;
 mod tokens;

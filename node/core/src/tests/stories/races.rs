@@ -73,7 +73,11 @@ fn scaling_that_missed_a_deploy_keeps_its_count_and_not_the_old_version() {
 #[test]
 fn restart_that_missed_a_deploy_keeps_neither_the_old_version_nor_the_old_count() {
     let (mut cluster, _) = deploy_behind_cut(&["old"]);
-    write(&mut cluster, 1, Request::Restart { services: [key("web")].into(), ack: Ack::Nodes(1), timeout: TIMEOUT });
+    write(
+        &mut cluster,
+        1,
+        Request::Restart { services: [key("web")].into(), recreates: false, ack: Ack::Nodes(1), timeout: TIMEOUT },
+    );
     heal(&mut cluster);
     assert_in_force(&cluster, 2, "new", 0);
 }
@@ -84,7 +88,8 @@ fn scaling_that_missed_a_restart_does_not_undo_it() {
     cluster.deploy(0, &web(1, "old"));
     cluster.run(Duration::from_secs(5));
     cluster.cut.insert((0, 1));
-    let restart = Request::Restart { services: [key("web")].into(), ack: Ack::Nodes(1), timeout: TIMEOUT };
+    let restart =
+        Request::Restart { services: [key("web")].into(), recreates: false, ack: Ack::Nodes(1), timeout: TIMEOUT };
     let restarted = write(&mut cluster, 0, restart);
     write(&mut cluster, 1, scale(2));
     heal(&mut cluster);

@@ -18,7 +18,8 @@ use crate::query::{self, RolloutRow, ask};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn restart(cluster: &mut Cluster, n: usize, name: &str) -> Reply {
-    let request = Request::Restart { services: [key(name)].into(), ack: Ack::Default, timeout: TIMEOUT };
+    let request =
+        Request::Restart { services: [key(name)].into(), recreates: false, ack: Ack::Default, timeout: TIMEOUT };
     let id = cluster.request(n, request);
     cluster.reply(id)
 }
@@ -99,7 +100,8 @@ fn simultaneous_restarts_get_increasing_times() {
     let mut cluster = Cluster::new(1);
     cluster.deploy(0, &[("web", service(1))]);
     cluster.until("it is up", 5, |f| f.is_up("web", 1));
-    let order = || Request::Restart { services: [key("web")].into(), ack: Ack::Default, timeout: TIMEOUT };
+    let order =
+        || Request::Restart { services: [key("web")].into(), recreates: false, ack: Ack::Default, timeout: TIMEOUT };
     let at = cluster.wall().0;
     let orders = [order(), order()].map(|order| cluster.request(0, order));
     written(&cluster.deploy(0, &[("web", service(1))]));

@@ -8,7 +8,7 @@ use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, PortHolder, PublishedPort};
 
-use super::{Engine, LABEL, read};
+use super::{Engine, LABEL};
 use crate::container::calls::call;
 use crate::ports;
 
@@ -40,7 +40,7 @@ impl Engine {
     /// Where each running container of this node is published, by allocation and attempt.
     pub(crate) async fn list_bindings(&self) -> Option<BTreeMap<(AllocId, u32), Vec<SocketAddr>>> {
         let bindings = |container: &ContainerSummary| {
-            let found = read(container).filter(|_| self.is_own(container))?;
+            let found = self.read(container).filter(|_| self.is_own(container))?;
             Some(((found.alloc, found.attempt), container.ports.iter().flatten().filter_map(published_at).collect()))
         };
         Some(self.list_running().await?.iter().filter_map(bindings).collect())

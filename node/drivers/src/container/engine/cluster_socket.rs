@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bollard::query_parameters::RestartContainerOptions;
+use dunlin_atomic_file::ignore_missing;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_core::view::mounts::is_engine_socket;
 use dunlin_gossip::model::{AllocId, ContainerOption, HostPath, Mount, MountSource, Workload};
@@ -25,6 +26,8 @@ use crate::files::make_private;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The file in an allocation's directory that identifies the socket file which its container has mounted.
 const MOUNTED: &str = "mounted-socket";
+/// The container mounts this hard link to the socket, whose own path changes with each allocation.
+const LINK: &str = "docker.sock";
 
 /// The socket of each allocation that needs one, or the reason why the agent cannot open it.
 pub type SocketOffers = BTreeMap<AllocId, Result<PathBuf, String>>;
@@ -38,13 +41,17 @@ impl Drivers {
     /// Restarts an allocation's container if it has mounted an earlier file than the one at `socket` now.
     pub async fn remount_socket(&self, alloc: AllocId, socket: PathBuf) {
         let engine = &self.shared.engine;
-        let record = engine.dirs.work(alloc).join(MOUNTED);
+        let folder = engine.dirs.container_files(alloc);
+        let record = folder.join(MOUNTED);
         if find_newer(record.clone(), socket.clone()).await.is_none() {
             return;
         }
         let (Ok(docker), Some(id)) = (engine.client(), engine.find_running(alloc).await) else { return };
         // The container may have started a moment ago, with the new file.
-        let Some(current) = find_newer(record.clone(), socket).await else { return };
+        let Some(current) = find_newer(record.clone(), socket.clone()).await else { return };
+        if let Err(error) = blocking(move || link(&socket, &folder)).await {
+            return tracing::warn!(%alloc, %error, "cannot give its container the new Docker socket");
+        }
         tracing::warn!(%alloc, "its Docker socket was created again, so its container restarts");
         let restart =
             async |docker: bollard::Docker| docker.restart_container(&id, None::<RestartContainerOptions>).await;
@@ -93,11 +100,17 @@ impl Engine {
         let offered = timeout(OFFER_TIMEOUT, offers.wait_for(|offers| offers.contains_key(&spec.alloc))).await;
         let offer = offered.ok().and_then(|offers| offers.ok()?.get(&spec.alloc).cloned());
         let socket = offer.unwrap_or_else(|| Err("the agent took too long".to_owned())).map_err(fail)?;
-        replace_socket(&mut spec.workload, &socket);
-        let folder = self.dirs.work(spec.alloc);
-        let record = move || make_private(&folder).and_then(|()| fs::write(folder.join(MOUNTED), identify(&socket)?));
+        let folder = self.dirs.container_files(spec.alloc);
+        replace_socket(&mut spec.workload, &folder.join(LINK));
+        let record = move || link(&socket, &folder).and_then(|()| fs::write(folder.join(MOUNTED), identify(&socket)?));
         blocking(record).await.map_err(|error| fail(error.to_string()))
     }
+}
+
+fn link(socket: &Path, folder: &Path) -> io::Result<()> {
+    make_private(folder)?;
+    ignore_missing(fs::remove_file(folder.join(LINK)))?;
+    fs::hard_link(socket, folder.join(LINK))
 }
 
 /// Identifies the file at `socket`, if it is not the one that `record` names.

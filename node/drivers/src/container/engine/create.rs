@@ -1,5 +1,6 @@
 //! Creates the container of an attempt.
 
+use bollard::Docker;
 use bollard::models::{ContainerCreateBody, HostConfig, PortMap};
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{Image, Workload};
@@ -7,10 +8,22 @@ use dunlin_gossip::model::{Image, Workload};
 use super::names::compose_labels;
 use super::{CreateError, Engine, LABEL, image_env, start_failure};
 use crate::container::calls::{status, text};
+use crate::container::implicit::UnnamedMounts;
 use crate::container::request::Definition;
 use crate::container::volumes::{forbid_image_files, identify_volumes};
 use crate::container::{attach, bridge};
 use crate::keeper::record;
+
+/// The engine's run id, if a start needs it. Without it, a job that an engine shutdown stops would count as completed.
+pub(super) async fn identify_engine_run(docker: &Docker, spec: &StartSpec) -> Result<String, StartFailure> {
+    if !spec.may_be_done {
+        return Ok(String::new());
+    }
+    bridge::engine_run_id(docker).await.map_err(|error| {
+        tracing::warn!(%error, "start postponed: cannot get the engine's run id");
+        StartFailure::NoDriver
+    })
+}
 
 impl Engine {
     /// Creates an attempt's container and returns its id. No other container of the allocation may be running.
@@ -34,14 +47,7 @@ impl Engine {
         let volumes = identify_volumes(&docker, spec).await;
         let spec = &self.prepare_mounts(&docker, spec).await.map_err(CreateError::Failed)?;
         let Workload::Docker(image) = &spec.workload else { return Err(CreateError::Failed(StartFailure::NoDriver)) };
-        let run = match spec.may_be_done {
-            // Without the run id, a job that an engine shutdown stops would count as completed.
-            true => bridge::engine_run_id(&docker).await.map_err(|error| {
-                tracing::warn!(%error, "start postponed: cannot get the engine's run id");
-                CreateError::Failed(StartFailure::NoDriver)
-            })?,
-            false => String::new(),
-        };
+        let run = identify_engine_run(&docker, spec).await.map_err(CreateError::Failed)?;
         let mut body = self.create_request(spec, image, run, bindings);
         let log_defaults = Box::pin(self.find_log_defaults()).await.map_err(|error| {
             tracing::warn!(%error, "start postponed: cannot get the engine's log driver");
@@ -51,13 +57,8 @@ impl Engine {
         body.host_config.get_or_insert_default().log_config = Some(log_config);
         body.image = Some(self.find_name(&docker, &image.image).await);
         let is_pulled = body.image.as_ref() == Some(&image.image);
-        image_env::drop_defaults(&docker, spec, &mut body).await?;
-        self.mount_configs(spec, &mut body).await.map_err(CreateError::Failed)?;
-        self.join_peers(spec, &mut body).await.map_err(CreateError::Failed)?;
-        let unnamed = self.mount_unnamed(&docker, spec, &mut body).await?;
+        let unnamed = self.complete_request(&docker, spec, &mut body).await?;
         forbid_image_files(&volumes, &mut body);
-        self.set_address(&docker, spec, &mut body).await.map_err(CreateError::Failed)?;
-        self.save_options(spec).await.map_err(CreateError::Failed)?;
         match self.create_with_dns(&docker, &name, spec, body).await {
             Ok(made) => {
                 if let Err(failure) = self.check_same_volumes(volumes).await {
@@ -72,7 +73,7 @@ impl Engine {
                     self.remove(&made.id).await;
                     return Err(CreateError::Failed(failure));
                 }
-                self.name_container(&docker, spec, &made.id).await;
+                self.name_container(&docker, spec, &made.id, &name).await;
                 self.warnings.record(&spec.replica.service, &made.warnings);
                 if is_pulled {
                     self.retain_image(&image.image).await;
@@ -87,7 +88,29 @@ impl Engine {
         }
     }
 
-    fn create_request(&self, spec: &StartSpec, image: &Image, run: String, bindings: PortMap) -> ContainerCreateBody {
+    /// Provides a container's files, peers, unnamed volumes and network, and adds them to a request that has its image.
+    pub(super) async fn complete_request(
+        &self,
+        docker: &Docker,
+        spec: &StartSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<UnnamedMounts, CreateError> {
+        image_env::drop_defaults(docker, spec, body).await?;
+        self.mount_configs(spec, body).await.map_err(CreateError::Failed)?;
+        self.join_peers(spec, body).await.map_err(CreateError::Failed)?;
+        let unnamed = self.mount_unnamed(docker, spec, body).await?;
+        self.set_address(docker, spec, body).await.map_err(CreateError::Failed)?;
+        self.save_options(spec).await.map_err(CreateError::Failed)?;
+        Ok(unnamed)
+    }
+
+    pub(super) fn create_request(
+        &self,
+        spec: &StartSpec,
+        image: &Image,
+        run: String,
+        bindings: PortMap,
+    ) -> ContainerCreateBody {
         let labels = [
             ("cluster", self.cluster.to_string()),
             ("node", self.node.to_string()),

@@ -177,6 +177,32 @@ impl Engine {
         })
     }
 
+    /// Prepares the journals for a container's next start. False if it has one that no longer fits its database, because
+    /// nothing can delete a file in a stopped container.
+    pub(super) async fn renew_journals(
+        &self,
+        docker: &Docker,
+        replica: &ReplicaKey,
+        id: &str,
+        mounts: &[MountPoint],
+    ) -> Result<bool, Error> {
+        let recorded = self.list_mounted_files(id).await?;
+        for file in self.find_files(replica, id, mounts).await? {
+            if let Some(before) = recorded.iter().find(|before| before.target == file.target) {
+                if self.on_records(before, |before, _| Ok(before.is_unchanged())).await? {
+                    continue;
+                }
+                self.save_journal(docker, before).await?;
+            }
+            let has_archive = self.find_archive(file.source.as_ref()).await?.is_some();
+            if !has_archive && archive::has_journal(docker, &file).await? {
+                return Ok(false);
+            }
+            self.provide_journal(docker, &file).await?;
+        }
+        Ok(true)
+    }
+
     async fn provide_journal(&self, docker: &Docker, file: &MountedFile) -> Result<(), Error> {
         let found = self.on_records(file, MountedFile::check_archive).await?;
         match &found {

@@ -45,23 +45,38 @@ impl Engine {
         }
     }
 
-    /// Removes a container that no task watches. A running one first gets its stop signal and its grace period. Returns
-    /// false if the container may still exist.
+    /// Removes a container that no task watches, after stopping it. Returns false if the container may still exist.
     pub(crate) async fn stop_and_remove(&self, found: &ContainerInfo) -> bool {
+        // The removal kills a leased container.
+        (found.is_leased || self.stop(found).await) && self.remove(&found.id).await
+    }
+
+    /// Stops a container that no task watches, with its stop signal and its grace period. False if it may still run.
+    pub(crate) async fn stop(&self, found: &ContainerInfo) -> bool {
+        if found.state != State::Running {
+            return true;
+        }
         // A container whose lease nobody renews must not run for another moment.
-        if found.state == State::Running && !found.is_leased {
+        if !found.is_leased {
             let Ok(docker) = self.client() else { return false };
             let inspected = call(self.inspect(&docker, &found.id)).await;
             let seconds = inspected.ok().and_then(|container| u64::try_from(container.config?.stop_timeout?).ok());
             if !self.signal(&found.id, DEFAULT_SIGNAL).await {
                 return false;
             }
-            let _ended =
-                timeout(seconds.map_or(DEFAULT_GRACE, Duration::from_secs), self.wait_for_exit(&found.id)).await;
-            // It may be paused, and the engine would thaw it before all its processes are killed.
-            crate::container::guard::kill_now(&found.id).await;
+            let grace = seconds.map_or(DEFAULT_GRACE, Duration::from_secs);
+            if timeout(grace, self.wait_for_exit(&found.id)).await.is_ok() {
+                return true;
+            }
         }
-        self.remove(&found.id).await
+        self.kill(&found.id).await
+    }
+
+    /// Kills a container, and waits for its exit. False if it may still run.
+    pub(crate) async fn kill(&self, id: &str) -> bool {
+        // It may be paused, and the engine would thaw it before all its processes are killed.
+        crate::container::guard::kill_now(id).await;
+        self.signal(id, "SIGKILL").await && timeout(CALL_TIMEOUT, self.wait_for_exit(id)).await.is_ok()
     }
 }
 

@@ -470,7 +470,7 @@ async fn states_of_podman_count_as_the_nearest_of_docker() {
         let engine = &drivers.shared.engine;
         assert!(engine.ping(CALL_TIMEOUT).await);
         let listed = engine.list_labelled(&engine.client().unwrap(), Vec::new()).await.unwrap();
-        assert_eq!(read(&listed[0]).unwrap().state, state, "{name}");
+        assert_eq!(read_labels(&listed[0]).unwrap().state, state, "{name}");
     }
 }
 

@@ -27,13 +27,13 @@ pub(super) fn compose_labels(service: &ServiceKey) -> [(String, String); 2] {
 }
 
 /// The name that Compose gives to a replica's container: `shop-web-1`.
-fn standard_name(ReplicaKey { service, slot }: &ReplicaKey) -> String {
+pub(super) fn standard_name(ReplicaKey { service, slot }: &ReplicaKey) -> String {
     let slot = if matches!(slot, Slot::Node(_)) { Slot::Number(1) } else { *slot };
     format!("{}-{}-{slot}", service.stack, service.service)
 }
 
 /// The name of a container that cannot have `name`, or cannot keep it.
-fn with_id(name: &str, id: &str) -> String {
+pub(super) fn with_id(name: &str, id: &str) -> String {
     format!("{name}-{}", id.get(..SHORT_ID).unwrap_or(id))
 }
 
@@ -45,8 +45,8 @@ struct NameHolder {
 }
 
 impl Engine {
-    /// Gives a new container the best name that is available.
-    pub(super) async fn name_container(&self, docker: &Docker, spec: &StartSpec, id: &str) {
+    /// Gives a container that is about to start the best name that is available. `current` is the name that it has.
+    pub(super) async fn name_container(&self, docker: &Docker, spec: &StartSpec, id: &str, current: &str) {
         let named = async {
             for name in &spec.names.revoked {
                 if let Some(holder) = self.find_holder(docker, name).await {
@@ -61,12 +61,16 @@ impl Engine {
         let standard = standard_name(&spec.replica);
         let named = async {
             for name in spec.names.custom.iter().chain([&standard]) {
+                if name == current {
+                    return Ok(());
+                }
                 match self.take_name(docker, spec, id, name).await {
                     Ok(()) => return Ok(()),
                     Err(error) => tracing::info!(replica = %spec.replica, name, %error, "the name is not available"),
                 }
             }
-            rename(docker, id, &with_id(&standard, id)).await
+            let unique = with_id(&standard, id);
+            if unique == current { Ok(()) } else { rename(docker, id, &unique).await }
         };
         if let Err(error) = call(named).await {
             tracing::warn!(replica = %spec.replica, %error, "cannot rename its container");
@@ -103,6 +107,6 @@ impl Engine {
     }
 }
 
-async fn rename(docker: &Docker, id: &str, name: &str) -> Result<(), Error> {
+pub(super) async fn rename(docker: &Docker, id: &str, name: &str) -> Result<(), Error> {
     docker.rename_container(id, RenameContainerOptionsBuilder::default().name(name).build()).await
 }

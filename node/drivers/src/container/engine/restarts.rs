@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{ContainerInfo, Engine, LABEL, RETRY_PAUSE, State};
 use crate::container::guard::kill_now;
+use crate::files::runs::Run;
 
 /// The pause after a container's exit before checking whether it runs again. A guess: `docker restart` takes the
 /// container's lock for the new start within milliseconds, and the check then waits for that start.
@@ -58,7 +59,8 @@ impl Engine {
         loop {
             // The engine replays the events since this time, so no start falls between the list and the wait.
             let since = SystemTime::now();
-            if self.kill_revived(alloc, last).await.is_err() || !self.wait_for_start(alloc, since).await {
+            let label = vec![format!("{LABEL}alloc={}", self.dirs.find_origin(alloc))];
+            if self.kill_revived(alloc, last).await.is_err() || !self.wait_for_start(("label", label), since).await {
                 sleep(RETRY_PAUSE).await;
             }
         }
@@ -67,7 +69,10 @@ impl Engine {
     async fn kill_revived(&self, alloc: AllocId, last: u32) -> Result<(), StartFailure> {
         for found in self.list(Some(alloc)).await? {
             // The list can lag behind the event of a start, unlike the state of a single container.
-            if found.attempt <= last && self.exit_status(&found.id).await?.is_none() {
+            let runs = found.attempt <= last && self.exit_status(&found.id).await?.is_none();
+            // A later run may have taken the container meanwhile.
+            let is_same = |run: Run| (run.alloc, run.attempt) == (alloc, found.attempt);
+            if runs && self.dirs.find_run(&found.id).is_none_or(is_same) {
                 kill_now(&found.id).await;
                 tracing::warn!(%alloc, "killed a container that was started by hand, because it has no lease");
             }
@@ -75,13 +80,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits until a container of an allocation starts. False if the engine goes away first.
-    async fn wait_for_start(&self, alloc: AllocId, since: SystemTime) -> bool {
+    /// Waits until a container starts that matches a filter of events. False if the engine goes away first.
+    pub(super) async fn wait_for_start(&self, filter: (&str, Vec<String>), since: SystemTime) -> bool {
         sleep(EVENTS_PAUSE).await;
         let Ok(docker) = self.client() else { return false };
         let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let since = format!("{}.{:09}", since.as_secs(), since.subsec_nanos());
-        let filters = [("event", vec!["start".to_owned()]), ("label", vec![format!("{LABEL}alloc={alloc}")])].into();
+        let filters = [("event", vec!["start".to_owned()]), filter].into();
         let options = EventsOptionsBuilder::default().since(&since).filters(&filters).build();
         matches!(pin!(docker.events(Some(options))).next().await, Some(Ok(_)))
     }

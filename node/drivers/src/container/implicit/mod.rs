@@ -27,6 +27,7 @@ use holders::Holders;
 pub(crate) use holders::is_made_by_holder;
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, sleep};
+pub(crate) use unnamed::UnnamedMounts;
 pub(crate) use watchlist::Watchlist;
 
 use super::engine::Engine;

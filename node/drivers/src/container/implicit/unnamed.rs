@@ -63,8 +63,8 @@ impl Engine {
                 recorded.clone()
             } else {
                 let origin = origin_at(spec, &target);
-                let watched = self.find_watched(spec.alloc, origin.clone()).await?;
-                let volume = watched.unwrap_or_else(|| new_name(spec, &target));
+                let watched = self.find_watched(spec, origin.clone()).await?;
+                let volume = watched.unwrap_or_else(|| new_name(spec, self.dirs.find_origin(spec.alloc), &target));
                 let is_new = match call(docker.inspect_volume(&volume.0)).await {
                     Err(error) if status(&error) == Some(404) => true,
                     Ok(_) | Err(Error::JsonDataError { .. }) => false,
@@ -149,17 +149,24 @@ impl Engine {
     /// Finds the watched volume that an allocation continues with: one with data, or else its own from an earlier run.
     async fn find_watched(
         &self,
-        alloc: AllocId,
+        spec: &StartSpec,
         origin: Option<DataOrigin>,
     ) -> Result<Option<VolumeName>, CreateError> {
         if origin.is_none() {
             return Ok(None);
         }
+        let alloc = spec.alloc;
+        let mut own = vec![alloc];
+        if self.dirs.find_run_of(alloc).is_some() {
+            // It starts the container of one of these again.
+            own.extend(&spec.reuse.allocs);
+        }
         let found = self.implicit.on_watchlist(move |list| {
             let mut entries = list.select(|entry| entry.origin == origin)?;
-            entries.sort_by_key(|entry| entry.alloc != Some(alloc));
+            let is_own = |entry: &Entry| entry.alloc.is_some_and(|alloc| own.contains(&alloc));
+            entries.sort_by_key(|entry| !is_own(entry));
             let written = entries.iter().find(|entry| entry.check() != Content::Unwritten);
-            Ok(written.or_else(|| entries.first().filter(|entry| entry.alloc == Some(alloc))).cloned())
+            Ok(written.or_else(|| entries.first().filter(|entry| is_own(entry))).cloned())
         });
         let Some(entry) = found.await.map_err(cannot_watch)? else { return Ok(None) };
         if let Some(writer) = entry.alloc.filter(|writer| *writer != alloc) {
@@ -240,8 +247,9 @@ pub(super) async fn find_content(docker: &Docker, volume: &VolumeName) -> Result
     Ok(blocking(move || std::fs::read_dir(&folder).map(|_| folder)).await.ok())
 }
 
-/// Names a new volume, as in `shop_db.1_data_3fa9c1e2`. All runs of an allocation get the same name.
-fn new_name(spec: &StartSpec, target: &str) -> VolumeName {
+/// Names a new volume, as in `shop_db.1_data_3fa9c1e2`. All runs of the container that `origin` has created get the
+/// same name.
+fn new_name(spec: &StartSpec, origin: AllocId, target: &str) -> VolumeName {
     let ServiceKey { stack, service } = &spec.replica.service;
     let slot = match spec.replica.slot {
         Slot::Number(number) => format!(".{number}"),
@@ -249,7 +257,7 @@ fn new_name(spec: &StartSpec, target: &str) -> VolumeName {
     };
     let stem = target.rsplit('/').next().unwrap_or_default();
     let stem: String = stem.chars().filter(char::is_ascii_alphanumeric).take(MAX_STEM).collect();
-    let hash = hash64(format!("{}{}{target}", spec.node, spec.alloc).as_bytes()) >> 32;
+    let hash = hash64(format!("{}{origin}{target}", spec.node).as_bytes()) >> 32;
     VolumeName(format!("{stack}_{service}{slot}_{stem}_{hash:08x}"))
 }
 

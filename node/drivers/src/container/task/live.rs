@@ -25,7 +25,7 @@ pub(super) struct Live {
     pub(super) stop: Option<Stopping>,
     /// The lease of a leased container. None once its guard is gone.
     pub(super) lease: Option<Lease>,
-    /// True if exit code 0 completes the allocation.
+    /// True if its exit may be final.
     pub(super) may_be_done: bool,
     /// The options that matter after the start ([`saved`](crate::container::saved)).
     pub(super) options: Vec<ContainerOption>,

@@ -1,4 +1,4 @@
-//! Reads the output of an allocation's containers from the engine, and saves its tail before they are removed.
+//! Reads the output of an allocation's container from the engine, and saves its tail before the allocation loses it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_atomic_file::ignore_missing;
+use dunlin_core::contract::StartFailure;
 use dunlin_core::log_frames::{Frame, FrameKind};
 use dunlin_gossip::model::AllocId;
+use dunlin_host::clock::wall_nanos;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::blocking::blocking;
@@ -27,77 +29,127 @@ const FULL_READ: usize = 200;
 const FULL_PIECE: usize = 8_192;
 /// How long reads make no pause after a full read or piece.
 const RUSH: Duration = Duration::from_millis(10);
-/// The number of lines of each run that are saved when its container is removed.
+/// The number of lines that are saved when an allocation loses its container.
 const SAVED_LINES: usize = 1_000;
 /// The maximum number of bytes that are saved per allocation.
 const SAVED_BYTES: usize = 1 << 20;
 /// How long saving the output may delay the removal.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends the output of an allocation's containers in attempt order. A follower gets new output while `may_run` is true.
+/// Selects an allocation's part of a container's log, and marks its restarts.
+#[derive(Debug, Default)]
+struct RunMarks {
+    /// Older output belongs to an earlier allocation, or has been passed on.
+    since_ns: u64,
+    /// The restarts that no output has followed yet, oldest first.
+    restarts_ns: VecDeque<u64>,
+    /// The latest restart that output has followed.
+    marked_ns: u64,
+    has_output: bool,
+    /// All output up to this time has been passed on, or was not asked for.
+    latest_ns: Option<u64>,
+}
+
+impl RunMarks {
+    /// Continues with the output that a container has written since the last call.
+    fn resume(&mut self, engine: &Engine, container: &str) {
+        let run = engine.dirs.find_run(container);
+        let passed = self.latest_ns.map_or(0, |latest| latest + 1);
+        self.since_ns = passed.max(run.as_ref().map_or(0, |run| run.since_ns));
+        self.restarts_ns = run.into_iter().flat_map(|run| run.restarts_ns).filter(|at| *at > self.marked_ns).collect();
+    }
+
+    /// Passes a line of output on, after the mark of the last restart before it.
+    fn push(&mut self, frame: Frame<'_>, mut visit: impl FnMut(Frame<'_>)) {
+        if let Some(time) = frame.time_ns {
+            if time < self.since_ns {
+                return;
+            }
+            self.mark_restarts(time, &mut visit);
+        }
+        self.has_output = true;
+        self.latest_ns = self.latest_ns.max(frame.time_ns);
+        visit(frame);
+    }
+
+    fn mark_restarts(&mut self, until_ns: u64, mut visit: impl FnMut(Frame<'_>)) {
+        let count = self.restarts_ns.iter().take_while(|at| **at <= until_ns).count();
+        let Some(last) = self.restarts_ns.drain(..count).next_back() else { return };
+        self.marked_ns = last;
+        if self.has_output {
+            visit(Frame::restart(Some(last)));
+        }
+    }
+
+    /// Narrows a query to the output that is not passed on yet. The engine may return some older lines all the same.
+    fn narrow(&self, query: LogQuery) -> LogQuery {
+        LogQuery { since_ns: query.since_ns.max((self.since_ns > 0).then_some(self.since_ns)), ..query }
+    }
+}
+
+/// The container of an allocation. One that has never started has no output, and its stream would end at once.
+async fn find_started(engine: &Engine, alloc: AllocId) -> Result<(bool, Option<ContainerInfo>), StartFailure> {
+    let found = engine.list(Some(alloc)).await?;
+    Ok((!found.is_empty(), found.into_iter().rfind(|found| found.state != State::Created)))
+}
+
+/// Sends the output of all runs of an allocation. A follower gets new output while `may_run` is true.
 pub(crate) async fn send(
     engine: &Engine,
     alloc: AllocId,
     may_run: impl Fn() -> bool + Send,
     mut sink: Sink,
 ) -> Result<(), Done> {
-    let mut sent = None;
+    let mut sent: Option<(String, u32, bool)> = None;
+    let mut marks = RunMarks::default();
     let mut tail = sink.query.tail;
     loop {
         // Check before listing, so that output written before the allocation ends is not missed.
         let follow = sink.is_following() && may_run();
-        let mut runs = engine.list(Some(alloc)).await.map_err(|failure| {
+        let (has_container, started) = find_started(engine, alloc).await.map_err(|failure| {
             tracing::warn!(%alloc, ?failure, "its output cannot be read");
             Done
         })?;
-        let is_known = !runs.is_empty();
-        // A container that has not started has no output, and its stream would end at once.
-        runs.retain(|run| run.state != State::Created && Some(run.attempt) > sent);
-        let newest = runs.last().map(|run| run.attempt);
-        for (run, tail) in divide_tail(engine, runs, tail.take()).await {
-            if sent.is_some() && sink.query.is_framed {
-                sink.push(Frame::restart(engine.created_ns(&run.id).await));
+        if let Some(found) = started {
+            let is_starting = engine.dirs.find_run(&found.id).is_some_and(|run| run.is_starting);
+            let run = (found.id.clone(), found.attempt, is_starting);
+            if sent.as_ref() != Some(&run) {
+                if sent.replace(run).is_some_and(|(id, ..)| id != found.id) {
+                    marks = RunMarks::default();
+                    sink.push(Frame::restart(engine.created_ns(&found.id).await));
+                }
+                marks.resume(engine, &found.id);
+                let query = marks.narrow(LogQuery { follow, tail: tail.take(), ..sink.query });
+                let opened_ns = wall_nanos();
+                send_run(engine, &found.id, query, &mut marks, &mut sink).await?;
+                marks.latest_ns = marks.latest_ns.max(Some(opened_ns));
             }
-            sent = Some(run.attempt);
-            let query = LogQuery { follow: follow && sent == newest, tail, ..sink.query };
-            send_run(engine, &run.id, query, &mut sink).await?;
+        }
+        if !follow {
+            marks.mark_restarts(u64::MAX, |frame| sink.push(frame));
         }
         sink.catch_up();
         sink.flush().await?;
-        if !follow || !is_known {
+        // An allocation has no container while its start replaces one.
+        if !follow || (!has_container && sent.is_none()) {
             return Ok(());
         }
         sink.pause(POLL_INTERVAL).await?;
     }
 }
 
-/// Returns the runs that have the last `tail` lines, each with the number of lines to read from it.
-async fn divide_tail(
-    engine: &Engine,
-    mut runs: Vec<ContainerInfo>,
-    mut tail: Option<usize>,
-) -> Vec<(ContainerInfo, Option<usize>)> {
-    let mut parts = Vec::new();
-    while let Some(run) = runs.pop() {
-        let own = tail;
-        if let Some(missing) = tail.as_mut().filter(|_| !runs.is_empty()) {
-            let log = engine.open_log(&run.id, last_lines(*missing)).await;
-            log.read_to_end(|_| *missing = missing.saturating_sub(1)).await;
-        }
-        parts.insert(0, (run, own));
-        if tail == Some(0) {
-            break;
-        }
-    }
-    parts
-}
-
 fn last_lines(count: usize) -> LogQuery {
     LogQuery { tail: Some(count), ..LogQuery::default() }
 }
 
-/// Sends the output of one container.
-async fn send_run(engine: &Engine, id: &str, query: LogQuery, sink: &mut Sink) -> Result<(), Done> {
+/// Sends the output of a container, and for a follower that of its current run.
+async fn send_run(
+    engine: &Engine,
+    id: &str,
+    query: LogQuery,
+    marks: &mut RunMarks,
+    sink: &mut Sink,
+) -> Result<(), Done> {
     // The engine does not mark the end of the existing output, so look up the time of its last line.
     let mut existing_until = None;
     if query.follow && sink.is_catching_up() {
@@ -133,7 +185,7 @@ async fn send_run(engine: &Engine, id: &str, query: LogQuery, sink: &mut Sink) -
         let has_more = log.decode(received.as_deref(), |frame| {
             latest = frame.time_ns;
             count += 1;
-            sink.push(frame);
+            marks.push(frame, |frame| sink.push(frame));
         });
         if existing_until.is_some() && latest >= existing_until {
             sink.catch_up();
@@ -186,16 +238,16 @@ impl SavedFrames {
     }
 }
 
-/// Copies the last output of an allocation's containers to the file in which a process has its log.
+/// Copies the last output of an allocation's container to the file in which a process has its log.
 pub(super) async fn save(engine: &Engine, alloc: AllocId) {
     let mut saved = SavedFrames::default();
     let read = async {
-        for (index, run) in engine.list(Some(alloc)).await.unwrap_or_default().iter().enumerate() {
-            if index > 0 {
-                saved.push(Frame::restart(engine.created_ns(&run.id).await));
-            }
-            engine.open_log(&run.id, last_lines(SAVED_LINES)).await.read_to_end(|frame| saved.push(frame)).await;
-        }
+        let Ok((_, Some(found))) = find_started(engine, alloc).await else { return };
+        let mut marks = RunMarks::default();
+        marks.resume(engine, &found.id);
+        let log = engine.open_log(&found.id, last_lines(SAVED_LINES)).await;
+        log.read_to_end(|frame| marks.push(frame, |frame| saved.push(frame))).await;
+        marks.mark_restarts(u64::MAX, |frame| saved.push(frame));
     };
     let _partial = timeout(SAVE_TIMEOUT, read).await;
     if saved.bytes == 0 {

@@ -41,7 +41,7 @@ impl ContainerTask {
         }
     }
 
-    /// Launches, and retries once if the previous container was restarted and holds a port. The retry removes it.
+    /// Launches, and retries once if the previous container was restarted and holds a port. The retry stops it.
     pub(super) async fn launch_with_retry(
         &mut self,
         spec: &StartSpec,

@@ -55,14 +55,14 @@ async fn newest_container_of_a_replica_has_its_name() {
 
     host.stop("SIGKILL", Duration::ZERO);
     host.exit(1).await;
-    let restarted = run(&mut host, StartSpec { attempt: 2, ..spec }).await;
-    assert_eq!(name_of(&restarted), name);
-    assert_eq!(name_of(&first), format!("{name}-{}", &first[..12]));
+    host.run(StartSpec { attempt: 2, ..spec }).await;
+    assert_eq!(name_of(&first), name);
 
     let successor = web(&host, &image.name, 1);
     let successor = run(&mut host, successor).await;
     assert_eq!(name_of(&successor), name, "a start-first update");
-    assert_eq!(inspect(&restarted, "{{.State.Running}}"), "true");
+    assert_eq!(name_of(&first), format!("{name}-{}", &first[..12]));
+    assert_eq!(inspect(&first, "{{.State.Running}}"), "true");
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::path::PathBuf;
 
-use dunlin_core::contract::{Adopted, DriverEvent, Exit, ProbeOutcome, StartFailure};
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
 use dunlin_test_host::wait::{until_async, until_true};
 
@@ -45,7 +45,7 @@ async fn driver_follows_engine_start_hang_and_stop() {
     host.run(host.spec(3, &image.name, script)).await;
     proxy.close();
     assert_eq!(host.event().await, DriverEvent::Drivers(vec![DriverKind::Exec]));
-    assert_eq!(host.containers().len(), 2, "nothing was touched");
+    assert_eq!(host.containers().len(), 1, "nothing was touched");
     // A container that is forgotten while the engine is down is removed once it is back.
     host.forget();
     proxy.open();
@@ -132,7 +132,8 @@ async fn unclaimed_container_gets_its_stop_signal_and_is_removed_with_its_files(
     assert_eq!(host.adopted().await, []);
     assert_eq!(host.containers().len(), 1);
     proxy.open();
-    assert_matches!(host.event().await, DriverEvent::Drivers(_));
+    assert_eq!(host.event().await, DriverEvent::FoundUnknown(host.alloc()));
+    host.drivers.command(DriverCommand::SetAside { alloc: host.alloc() });
     host.no_containers().await;
     assert!(data.path().join("saved").exists());
     let work = host.dir.path().join(format!("allocs/{}/work", host.alloc()));

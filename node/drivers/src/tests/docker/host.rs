@@ -161,6 +161,7 @@ impl Host {
             routed: Vec::new(),
             network_address: None,
             host_ips: Default::default(),
+            reuse: Default::default(),
             names: Default::default(),
             labels: BTreeMap::new(),
             check_overrides: None,

@@ -36,8 +36,28 @@ async fn run(host: &mut Host, attempt: u32, image: &str, script: &str) {
 }
 
 async fn remove_containers(host: &Host) {
+    let aside = host.drivers.shared.engine.dirs.list_runs().into_iter().filter(|run| run.expires.is_some());
+    for run in aside {
+        host.drivers.shared.engine.remove(&run.container).await;
+    }
     host.forget();
     host.no_containers().await;
+}
+
+#[tokio::test]
+async fn container_starts_again_with_its_journal_unless_the_database_has_changed() {
+    let test = "container_starts_again_with_its_journal_unless_the_database_has_changed";
+    let Some(image) = image(test, &[]) else { return };
+    let mut host = Host::new().await;
+    let database = make_database(&host);
+    let script = format!("{HAS_JOURNAL} && exit 7; {WRITE}");
+    run(&mut host, 1, &image.name, &script).await;
+    let first = host.containers();
+    host.run(spec(&host, 2, &image.name, &script)).await;
+    assert_eq!((host.exit(2).await, host.containers()), (Exit::Code(7), first));
+
+    fs::write(&database, "SQLite format 3\0from a backup").unwrap();
+    run(&mut host, 3, &image.name, &script).await;
 }
 
 #[tokio::test]
@@ -78,10 +98,13 @@ async fn journal_of_a_replaced_or_changed_file_is_set_aside() {
     host.run(other).await;
     assert_eq!(host.exit(4).await, Exit::Code(0));
 
-    for _ in 0..3 {
+    let mut archives = 0;
+    while archives < 3 {
         let event = tokio::time::timeout(TIMEOUT, host.drivers.next_engine_warning()).await.unwrap();
-        let NodeEvent::JournalSetAside { archive, .. } = event else { panic!("{event:?}") };
-        assert!(fs::read_to_string(archive).unwrap().contains("rows"));
+        if let NodeEvent::JournalSetAside { archive, .. } = event {
+            assert!(fs::read_to_string(archive).unwrap().contains("rows"));
+            archives += 1;
+        }
     }
 }
 

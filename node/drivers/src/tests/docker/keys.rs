@@ -218,7 +218,7 @@ async fn engine_gets_the_limits_and_the_grace_period() {
     let swap = "{{.HostConfig.MemorySwap}}";
     for (attempt, options, bytes) in [(1, vec![], 64 << 20), (2, vec![ContainerOption::MemorySwap(48 << 20)], 48 << 20)]
     {
-        let mut spec = with(host.spec(attempt, &image.name, "true"), options);
+        let mut spec = with(host.spec(attempt, &image.name, &format!("true {attempt}")), options);
         spec.limits.memory_bytes = 32 << 20;
         spec.stop.grace = Duration::from_millis(90_500);
         host.run(spec).await;

@@ -16,6 +16,7 @@ mod options;
 mod proxy;
 mod publishing;
 mod registry;
+mod reuse;
 mod runs;
 mod shipments;
 mod volumes;

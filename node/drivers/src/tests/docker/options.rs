@@ -109,7 +109,7 @@ async fn logging_options_reach_engine() {
     let Some(image) = image("logging_options_reach_engine", &[]) else { return };
     let mut host = Host::new().await;
     for (attempt, driver, size) in [(1, None, "1m"), (2, Some("none"), "")] {
-        let mut spec = host.spec(attempt, &image.name, "echo hello");
+        let mut spec = host.spec(attempt, &image.name, &format!("echo {attempt}"));
         let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
         let options = [("max-size", size)].into_iter().filter(|(_, size)| !size.is_empty());
         let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
@@ -123,7 +123,7 @@ async fn logging_options_reach_engine() {
         }
     }
     let log = host.log(None).await;
-    assert!(log.starts_with("hello\nthis output cannot be shown: "), "{log}");
+    assert!(log.starts_with("this output cannot be shown: "), "{log}");
     host.forget();
     host.no_containers().await;
 }

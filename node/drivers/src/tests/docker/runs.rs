@@ -26,12 +26,7 @@ async fn output_environment_and_exit_code_are_reported() {
 
     host.run(host.spec(2, &image.name, "echo one; echo two; exit 4")).await;
     assert_eq!(host.exit(2).await, Exit::Code(4));
-    let both = host.log(None).await;
-    assert!(both.starts_with(&log) && both.ends_with("one\ntwo\n"), "the run before is still there: {both}");
     assert_eq!(host.log(Some(1)).await, "two\n");
-    host.run(host.spec(3, &image.name, "echo three")).await;
-    assert_eq!(host.exit(3).await, Exit::Code(0));
-    assert_eq!(host.log(None).await, "one\ntwo\nthree\n", "two runs are kept");
 
     let label = async |name: &str| {
         let format = format!("{{{{index .Config.Labels \"dunlin.{name}\"}}}}");
@@ -201,7 +196,6 @@ async fn log_follower_gets_output_of_every_run() {
     hear("second\n").await;
     host.stop("SIGKILL", TIMEOUT);
     assert_eq!(host.exit(2).await, Exit::Code(137));
-    assert_eq!(host.containers().len(), 2, "both runs are kept");
     host.forget();
     host.no_containers().await;
 }

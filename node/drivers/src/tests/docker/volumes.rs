@@ -87,7 +87,7 @@ async fn failed_start_removes_new_volume_and_keeps_existing_one() {
     let share = Volume { options, ..plain.clone() };
     let spec = |host: &Host, attempt, program: Option<&str>, volume: &Volume| {
         let mount = mount("/own", MountSource::Volume(volume.clone()));
-        let mut spec = mounting(host.spec(attempt, &image.name, "echo kept > /own/data"), vec![mount]);
+        let mut spec = mounting(host.spec(attempt, &image.name, &format!("echo {attempt} > /own/data")), vec![mount]);
         let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
         container.entrypoint = program.map(|program| vec![program.to_owned()]);
         spec

@@ -20,6 +20,8 @@ pub(crate) struct Replica {
     pub(crate) service: String,
     pub(crate) slot: String,
     pub(crate) allocation: String,
+    /// Its `DUNLIN_ALLOC`.
+    pub(crate) created_for: String,
     /// The deploy that it comes from. Clients have none.
     pub(crate) version: Option<u64>,
     pub(crate) address: Ipv4Addr,
@@ -32,7 +34,21 @@ pub(crate) fn list_replicas(site: &Site) -> Vec<Replica> {
     for (n, host) in site.hosts.iter().enumerate().filter(|(_, host)| host.is_on()) {
         replicas.extend(host.list_containers().into_iter().filter_map(|container| Replica::read(n, container)));
     }
+    for replica in &mut replicas {
+        replica.allocation = find_allocation(site, &replica.created_for);
+    }
     replicas
+}
+
+/// The allocation that runs the container with this `DUNLIN_ALLOC`. That variable names the one that has created it.
+pub(crate) fn find_allocation(site: &Site, created_for: &str) -> String {
+    let folder = format!("/var/lib/dunlin/allocs/{created_for}/work");
+    let hosts = site.hosts.iter().filter(|host| host.is_on());
+    let files = hosts.flat_map(|host| fs::read_dir(host.path(&folder)).into_iter().flatten().flatten());
+    let records = files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|ending| ending == "run"));
+    let mut runs = records.filter_map(|path| serde_json::from_slice::<serde_json::Value>(&fs::read(path).ok()?).ok());
+    let later = runs.find(|run| run["expires"].is_null()).and_then(|run| run["alloc"].as_u64());
+    later.map_or_else(|| created_for.to_owned(), |alloc| format!("{alloc:016x}"))
 }
 
 impl Replica {
@@ -50,7 +66,8 @@ impl Replica {
             host,
             service: format!("{}/{}", variable("DUNLIN_STACK")?, variable("DUNLIN_SERVICE")?),
             slot: variable("DUNLIN_REPLICA")?.to_owned(),
-            allocation: variable("DUNLIN_ALLOC")?.to_owned(),
+            allocation: String::new(),
+            created_for: variable("DUNLIN_ALLOC")?.to_owned(),
             version: variable("VERSION").and_then(|version| version.parse().ok()),
             address: address.ok()?.unwrap_or(Ipv4Addr::UNSPECIFIED),
             container,

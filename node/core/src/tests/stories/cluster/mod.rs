@@ -27,7 +27,7 @@ use crate::Node;
 use crate::contract::{
     Ack, Adopted, ContainerFacts, CopyCommand, CurrentRecord, Delivery, DeliveryError, DriverCommand, DriverEvent,
     Event, Exit, FetchOutcome, Input, NodeConfig, NotifyCommand, NotifyReport, Output, Outputs, ProbeOutcome, Reply,
-    Request, RequestId, RouteReport, StartFailure, StartSpec,
+    Request, RequestId, RouteReport, StartFailure, StartSpec, StoppedContainer,
 };
 use crate::query::{self, AllocationRow};
 
@@ -48,6 +48,10 @@ pub(crate) struct Host {
     pub(crate) exited: BTreeMap<AllocId, (u32, Exit)>,
     /// The allocations for which the driver received `Clear`, in order.
     pub(crate) cleared: Vec<AllocId>,
+    /// The containers that the driver keeps.
+    pub(crate) stopped: Vec<StoppedContainer>,
+    /// The allocations for which the driver received `SetAside`, in order.
+    pub(crate) set_aside: Vec<AllocId>,
     /// The volumes for which the driver received `Recorded`, in order.
     pub(crate) recorded: Vec<VolumeName>,
     /// The volumes of the driver's last `Protect`.
@@ -227,6 +231,8 @@ impl Cluster {
                 running: BTreeMap::new(),
                 exited: BTreeMap::new(),
                 cleared: Vec::new(),
+                stopped: Vec::new(),
+                set_aside: Vec::new(),
                 recorded: Vec::new(),
                 protected: BTreeSet::new(),
                 move_commands: Default::default(),
@@ -315,6 +321,10 @@ impl Cluster {
         self.handle_outputs(n, out);
         if let Some(routes) = routes {
             self.enqueue(n, Duration::ZERO, routes);
+        }
+        if !self.hosts[n].stopped.is_empty() {
+            let stopped = DriverEvent::FoundStopped(self.hosts[n].stopped.clone());
+            self.enqueue(n, Duration::ZERO, Input::Driver(stopped));
         }
         self.enqueue(n, self.adoption_delay, Input::Driver(DriverEvent::Adopted(found)));
         let running: Vec<_> = self.hosts[n].running.values().map(|spec| (spec.alloc, spec.attempt)).collect();
@@ -672,9 +682,12 @@ impl Cluster {
                 host.protected = volumes;
                 return;
             }
-            DriverCommand::Clear { alloc } => return host.cleared.push(alloc),
-            DriverCommand::Forget { alloc } => {
+            DriverCommand::Clear { alloc, .. } => return host.cleared.push(alloc),
+            DriverCommand::Keep(container) => return host.stopped.push(*container),
+            DriverCommand::Forget { alloc } | DriverCommand::SetAside { alloc } => {
                 host.exited.remove(&alloc);
+                host.stopped.retain(|container| container.alloc != alloc);
+                host.set_aside.extend(matches!(command, DriverCommand::SetAside { .. }).then_some(alloc));
                 return;
             }
         };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::MountPoint;
-use bollard::query_parameters::{DownloadFromContainerOptions, UploadToContainerOptions};
+use bollard::query_parameters::{ContainerArchiveInfoOptions, DownloadFromContainerOptions, UploadToContainerOptions};
 use bytes::{Buf as _, Bytes};
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -57,6 +57,18 @@ pub(super) fn download(docker: &Docker, file: &MountedFile, mounts: &[MountPoint
     let paths = ENDINGS.map(|ending| PathBuf::from(format!("{}{ending}", file.target.trim_start_matches('/'))));
     let export = docker.export_container(&file.container).boxed_local();
     write_archive(to, |archive| copy_files(export, archive, |path| paths.iter().any(|wanted| wanted == path)))
+}
+
+/// True if a stopped container has a journal for a file.
+pub(super) async fn has_journal(docker: &Docker, file: &MountedFile) -> Result<bool, Error> {
+    for ending in ENDINGS {
+        let options = ContainerArchiveInfoOptions { path: format!("{}{ending}", file.target) };
+        match call(docker.get_container_archive_info(&file.container, Some(options))).await {
+            Err(error) if status(&error) == Some(404) => {}
+            found => return found.map(|_| true),
+        }
+    }
+    Ok(false)
 }
 
 /// False if each journal in an archive is finished. Some modes of SQLite keep such a one, empty or with zeros first.

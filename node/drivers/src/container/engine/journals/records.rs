@@ -191,6 +191,12 @@ impl MountedFile {
         write_durably(&folder.join(self.record_name()), self)
     }
 
+    /// True if the file is as its container has left it.
+    pub(super) fn is_unchanged(&self) -> bool {
+        let Ok(file) = fs::metadata(&self.source) else { return false };
+        FileId::of(&file) == self.id && self.state.as_ref().is_none_or(|state| state.matches(&file))
+    }
+
     pub(super) fn is_recorded(&self, folder: &Path) -> io::Result<bool> {
         folder.join(self.record_name()).try_exists()
     }

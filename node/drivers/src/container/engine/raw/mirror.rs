@@ -54,6 +54,24 @@ impl Engine {
         }
     }
 
+    /// Renews the links of a container that was created with some, and points the request's mounts at them.
+    pub(crate) async fn renew_links(
+        &self,
+        name: &str,
+        mut body: ContainerCreateBody,
+    ) -> io::Result<ContainerCreateBody> {
+        let Some(folder) = self.find_mirror().await.map(|mirror| mirror.join(name)) else { return Ok(body) };
+        let dirs = self.dirs.clone();
+        blocking(move || {
+            if folder.try_exists()? {
+                let mounts = body.host_config.iter_mut().flat_map(|host| host.mounts.iter_mut().flatten());
+                link_mounts(&dirs, &folder, mounts)?;
+            }
+            Ok(body)
+        })
+        .await
+    }
+
     /// This node's folder of links, which may not exist yet. None if the agent does not see the engine's root folder.
     async fn find_mirror(&self) -> Option<PathBuf> {
         let root = PathBuf::from(self.describe().await.ok()?.root_dir.as_ref()?);

@@ -41,7 +41,10 @@ impl Checker<'_> {
             let Some(endpoint) = query::endpoint(row) else { continue };
             ready.insert(endpoint);
             let answer = site.laptop.within(|| self.try_request(|| ask_who(endpoint)));
-            if !answer.as_ref().is_ok_and(|answer| answer.allocation == field(row, "id")) {
+            if !answer
+                .as_ref()
+                .is_ok_and(|answer| crate::truth::find_allocation(site, &answer.allocation) == field(row, "id"))
+            {
                 findings.push(Check::Reach.fail(format!("{} is ready at {endpoint}, but: {answer:?}", row["replica"])));
             }
         }
@@ -105,7 +108,7 @@ impl Checker<'_> {
             |server: &&Replica| side.contains(&server.host) || damage.is_linked(client.host, server.host);
         let reachable: Vec<&Replica> = servers.iter().copied().filter(is_reachable).collect();
         let mut findings = check_each(&reachable, |server| match self.ask_from(client, server.address) {
-            Ok(answer) if answer.allocation == server.allocation => Vec::new(),
+            Ok(answer) if answer.allocation == server.created_for => Vec::new(),
             other => vec![Check::Reach.fail(format!("{client} asks {server} at {}: {other:?}", server.address))],
         });
 
