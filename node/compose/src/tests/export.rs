@@ -110,6 +110,14 @@ fn name_changes(old: &Service, new: &Service) -> Vec<String> {
 }
 
 #[test]
+fn tie_to_a_host_is_named_as_such_and_is_no_constraint_of_the_file() {
+    let old = image("volumes: ['/home:/source:ro']");
+    let mut new = old.clone();
+    new.spec.tie_to_host("oslo", "/home");
+    assert_eq!(name_changes(&old, &new), ["host of /home"]);
+}
+
+#[test]
 fn changed_default_is_named_with_its_direction() {
     let new = image("ports: ['80:80']\nhealthcheck: {test: 'true'}");
     let mut old = new.clone();
