@@ -8,7 +8,8 @@
 //!
 //! Reading order: `facts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
-//! changed specifications), `ties` (services that stay on their host), `notes`, `journals`, `protection`, `unnamed`, `other_stacks` and `obstacles` (the messages).
+//! changed specifications), `ties` (services that stay on their host), `notes`, `journals`, `protection`, `unnamed`,
+//! `other_stacks` and `obstacles` (the messages).
 
 mod apply;
 mod continuity;
