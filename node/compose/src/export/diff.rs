@@ -43,6 +43,11 @@ const BEHAVIOURS: &[Behaviour] = &[
         on: "now stops before its migration",
         off: "no longer stops before its migration",
     },
+    Behaviour {
+        is_on: |spec| spec.restarts_only_server,
+        on: "now stays ended unless it is a server that crashes",
+        off: "now follows its restart policy",
+    },
     Behaviour { is_on: gets_port_variable, on: "now gets PORT", off: "no longer gets PORT" },
     Behaviour { is_on: template::is_on, on: "templates are now expanded", off: "templates are no longer expanded" },
 ];

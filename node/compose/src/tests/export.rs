@@ -118,6 +118,12 @@ fn tie_to_a_host_is_named_as_such_and_is_no_constraint_of_the_file() {
 }
 
 #[test]
+fn default_restart_policy_is_named_and_differs_from_always() {
+    let changes = name_changes(&image("restart: always"), &image(""));
+    assert_eq!(changes, ["restart", "now stays ended unless it is a server that crashes"]);
+}
+
+#[test]
 fn changed_default_is_named_with_its_direction() {
     let new = image("ports: ['80:80']\nhealthcheck: {test: 'true'}");
     let mut old = new.clone();
