@@ -48,8 +48,15 @@ pub fn list_in_namespace_of(pid: u32, protocol: Protocol) -> Vec<Socket> {
 /// The process is gone, or belongs to another user.
 pub fn is_any_open_in(sockets: &[Socket], pid: u32) -> io::Result<bool> {
     let links: Vec<PathBuf> = sockets.iter().map(|socket| format!("socket:[{}]", socket.inode).into()).collect();
-    let mut files = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
-    Ok(files.any(|file| fs::read_link(file.path()).is_ok_and(|target| links.contains(&target))))
+    for file in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
+        match fs::read_link(file.path()) {
+            Ok(target) if links.contains(&target) => return Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
+            // A file may be closed at any time.
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(false)
 }
 
 /// Asks the kernel for the listeners alone. For `/proc/net/tcp` it walks its whole hash table of connections.

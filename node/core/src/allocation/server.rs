@@ -5,19 +5,28 @@
 
 use alloc::boxed::Box;
 
-use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, RevisionId};
+use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, Service};
 
 use super::past::Past;
 use super::{Call, OwnAllocation, OwnAllocations, Urgency};
 use crate::contract::{DriverCommand, Exit};
-use crate::view::View;
 use crate::view::ends::{declares_ports, may_end};
+use crate::view::{InForce, View};
 
-/// True if an earlier container of a replica has listened on a port. One whose claim is gone counts only at the same
-/// revision, because its stack may have been removed since.
-pub(crate) fn has_listened_before(view: &View, past: &Past, replica: &ReplicaKey, revision: RevisionId) -> bool {
-    view.of_replica(replica).any(|(.., alloc)| alloc.has_listened)
-        || past.iter().any(|past| past.has_listened && past.revision == revision && past.replica == *replica)
+/// True if an earlier container of a replica has listened on a port, and ran the same program as this revision.
+pub(crate) fn has_listened_before(view: &View, past: &Past, replica: &ReplicaKey, current: &InForce) -> bool {
+    let claims = view.of_replica(replica).filter(|(.., alloc)| alloc.has_listened).map(|(.., alloc)| alloc.revision);
+    let gone = past.iter().filter(|past| past.has_listened && past.replica == *replica).map(|past| past.revision);
+    claims.chain(gone).any(|revision| {
+        revision == current.revision
+            || view.at_revision(&replica.service, revision).is_some_and(|old| is_same_program(&old, &current.service))
+    })
+}
+
+/// True if two revisions have the same entry point and command.
+fn is_same_program(one: &Service, other: &Service) -> bool {
+    let images = one.spec.workload.image().zip(other.spec.workload.image());
+    images.is_some_and(|(one, other)| one.entrypoint == other.entrypoint && one.command == other.command)
 }
 
 impl OwnAllocation {

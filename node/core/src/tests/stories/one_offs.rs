@@ -217,6 +217,33 @@ fn adopted_container_is_watched_for_ports_and_stays_a_server_across_a_stop() {
 }
 
 #[test]
+fn next_revision_of_a_server_is_a_server_unless_it_has_another_command() {
+    let mut cluster = with_engines(3);
+    set_listening(&mut cluster, true);
+    written(&cluster.deploy(0, &[("seed", task())]));
+    await_run(&mut cluster, "seed");
+    set_listening(&mut cluster, false);
+
+    let services = [key("seed")].into();
+    let power = Power::Off { grace: None };
+    send(&mut cluster, 0, Request::Switch { services, power, ack: Ack::All, timeout: TIMEOUT });
+    cluster.run(SHORT);
+    let mut next = task();
+    next.spec.environment.insert("A".into(), "b".into());
+    written(&cluster.deploy(0, &[("seed", next.clone())]));
+    end_run(&mut cluster, Exit::Code(1));
+    assert_eq!(count_runs(&cluster), 3);
+
+    if let Workload::Docker(image) = &mut next.spec.workload {
+        image.command = Some(vec!["import".into()]);
+    }
+    written(&cluster.deploy(0, &[("seed", next)]));
+    cluster.run(SHORT);
+    end_run(&mut cluster, Exit::Code(1));
+    assert_eq!(count_runs(&cluster), 4);
+}
+
+#[test]
 fn ended_task_runs_again_after_a_restart_a_start_an_update_or_a_removal() {
     let mut cluster = start(task());
     end_run(&mut cluster, Exit::Code(0));
@@ -231,7 +258,7 @@ fn ended_task_runs_again_after_a_restart_a_start_an_update_or_a_removal() {
     written(&cluster.deploy(0, &[("seed", task())]));
     end_run(&mut cluster, Exit::Code(1));
 
-    send(&mut cluster, 0, Request::Restart { services: [key("seed")].into(), ack, timeout: TIMEOUT });
+    send(&mut cluster, 0, Request::Restart { recreates: false, services: [key("seed")].into(), ack, timeout: TIMEOUT });
     end_run(&mut cluster, Exit::Code(0));
 
     let mut next = task();

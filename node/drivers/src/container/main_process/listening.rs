@@ -64,7 +64,7 @@ impl Engine {
     }
 }
 
-/// True if a container listens. In a shared namespace, only the sockets of its own processes count. Blocks.
+/// True if a process of a container listens. `is_shared` is true if it has joined another's network namespace. Blocks.
 ///
 /// # Errors
 /// The agent cannot tell whose sockets those in a shared namespace are.
@@ -75,12 +75,17 @@ fn is_listening(process: &MainProcess, is_shared: bool) -> io::Result<bool> {
     if listeners.is_empty() || !process.identity.is_alive() {
         return Ok(false);
     }
-    if !is_shared {
-        return Ok(true);
+    match has_any_socket(process, &listeners) {
+        // In its own namespace they are most likely its own.
+        Err(_) if !is_shared => Ok(true),
+        found => found,
     }
+}
 
-    for member in ControlGroup::find(pid, &process.container)?.processes() {
-        match sockets::is_any_open_in(&listeners, member) {
+/// True if a process of a container has one of these sockets open.
+fn has_any_socket(process: &MainProcess, listeners: &[Socket]) -> io::Result<bool> {
+    for member in ControlGroup::find(process.identity.pid, &process.container)?.processes() {
+        match sockets::is_any_open_in(listeners, member) {
             Ok(true) => return Ok(true),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
             // A process may exit at any time.
