@@ -88,9 +88,9 @@ fn list_admin_settings(stack: &StackName, spec: &ServiceSpec) -> BTreeSet<&'stat
         firm_memory: _, naming: _, depends_on: _, restarted_ms: _, caches: _, autoscale: _, cluster_ports: _,
         host_paths: _, copy_pause: _, routes_to_lowest_port: _, check_overrides: _, has_guessed_port: _,
         port_variable: _, pre_start_for: _, spares_only_replica: _, stops_for_jobs: _,
+        restarts_only_server: _,
         // Data counts as memory only if all its services say so.
         mount_findings: _,
-        restarts_only_server: _,
         // The node overwrites this one.
         shared_names: _,
     } = spec;
