@@ -145,7 +145,6 @@ impl ContainerTask {
         self.guards.end_leftover(id).await;
         let abort = match self.run_prepared(id, launch).await {
             Ok(live) => {
-                self.engine.dirs.finish_run_start(id);
                 if needs_routes {
                     self.engine.restore_routes(id).await;
                 }
@@ -212,6 +211,7 @@ impl ContainerTask {
         let started = self.start_container(id, launch).await;
         let _dns = self.engine.register_dns_client(id, &options, expected, None);
         started?;
+        self.engine.dirs.finish_run_start(id);
         self.post_start(id, launch).await?;
 
         let stack = Some(spec.replica.service.stack.clone());

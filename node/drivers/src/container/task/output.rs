@@ -113,7 +113,7 @@ pub(crate) async fn send(
         if let Some(found) = started {
             let is_starting = engine.dirs.find_run(&found.id).is_some_and(|run| run.is_starting);
             let run = (found.id.clone(), found.attempt, is_starting);
-            if sent.as_ref() != Some(&run) {
+            if sent.as_ref().is_none_or(|sent| *sent != run && !is_starting) {
                 if sent.replace(run).is_some_and(|(id, ..)| id != found.id) {
                     marks = RunMarks::default();
                     sink.push(Frame::restart(engine.created_ns(&found.id).await));
@@ -123,12 +123,11 @@ pub(crate) async fn send(
                 let opened_ns = wall_nanos();
                 send_run(engine, &found.id, query, &mut marks, &mut sink).await?;
                 marks.latest_ns = marks.latest_ns.max(Some(opened_ns));
+                // A follower learns of each later restart, also if it has got no line yet.
+                marks.has_output |= follow;
             }
         }
-        if !follow {
-            marks.mark_restarts(u64::MAX, |frame| sink.push(frame));
-        }
-        sink.catch_up();
+        finish_existing(&mut marks, &mut sink);
         sink.flush().await?;
         // An allocation has no container while its start replaces one.
         if !follow || (!has_container && sent.is_none()) {
@@ -136,6 +135,12 @@ pub(crate) async fn send(
         }
         sink.pause(POLL_INTERVAL).await?;
     }
+}
+
+/// Ends the output that exists by now. The last run may not have printed anything yet.
+fn finish_existing(marks: &mut RunMarks, sink: &mut Sink) {
+    marks.mark_restarts(u64::MAX, |frame| sink.push(frame));
+    sink.catch_up();
 }
 
 fn last_lines(count: usize) -> LogQuery {
@@ -152,12 +157,12 @@ async fn send_run(
 ) -> Result<(), Done> {
     // The engine does not mark the end of the existing output, so look up the time of its last line.
     let mut existing_until = None;
-    if query.follow && sink.is_catching_up() {
+    if query.follow && (sink.is_catching_up() || !marks.restarts_ns.is_empty()) {
         if query.tail != Some(0) {
             engine.open_log(id, last_lines(1)).await.read_to_end(|frame| existing_until = frame.time_ns).await;
         }
         if existing_until.is_none() || existing_until < query.since_ns {
-            sink.catch_up();
+            finish_existing(marks, sink);
         }
     }
     sink.flush().await?;
@@ -188,7 +193,7 @@ async fn send_run(
             marks.push(frame, |frame| sink.push(frame));
         });
         if existing_until.is_some() && latest >= existing_until {
-            sink.catch_up();
+            finish_existing(marks, sink);
         }
         if !has_more {
             return Ok(());
