@@ -172,7 +172,9 @@ fn hash_driver_event(event: &DriverEvent) -> u64 {
         DriverEvent::Exited { alloc, attempt, .. } => mix(alloc.0, u64::from(*attempt) + 2_000),
         DriverEvent::Probed { alloc, token, .. } => mix(alloc.0, *token),
         DriverEvent::Pulling { alloc, pull } => mix(alloc.0, pull.done_bytes),
-        DriverEvent::Inspected { alloc, attempt, .. } => mix(alloc.0, u64::from(*attempt) + 5_000),
+        DriverEvent::Inspected { alloc, attempt, .. } | DriverEvent::Created { alloc, attempt } => {
+            mix(alloc.0, u64::from(*attempt) + 5_000)
+        }
         DriverEvent::Listening { alloc } => mix(alloc.0, 6_000),
         DriverEvent::Fetched { alloc, .. } => mix(alloc.0, 3_000),
         DriverEvent::Attached { alloc, address, .. } => mix(alloc.0, u64::from(address.to_bits())),

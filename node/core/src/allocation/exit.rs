@@ -63,6 +63,32 @@ impl OwnAllocations {
         }
     }
 
+    /// Ends a claim whose container exists only for its volumes, with the result of the replica's last run.
+    pub(crate) fn on_created(&mut self, call: &mut Call<'_>, id: AllocId, attempt: u32) {
+        let Some(own) = self.map.get_mut(&id) else { return };
+        if attempt != own.attempt || own.record.phase != Phase::Starting {
+            return;
+        }
+        let Some(end) = call.view.find_end_of_lender(&own.record).cloned() else {
+            // A request has brought the replica back meanwhile, or has removed the last user of its volumes.
+            return self.restart_at_once(call, id);
+        };
+
+        // The endpoint tells its users that it has a container.
+        own.set_endpoint(None, &call.config.header, call.now);
+        own.end_pull();
+        own.reset_run(end.detail);
+        own.step(if end.succeeded { Trigger::ExitOk } else { Trigger::ExitFailed });
+        own.code = end.code;
+        own.record.lends_volumes = true;
+        own.durability = Durability::Staged;
+
+        let service = own.record.replica.service.clone();
+        self.publish(call, id, Urgency::Now);
+        call.effects.extend([Effect::Sweep, Effect::Finished, Effect::RunEnded(service)]);
+        self.start_successors(call, id);
+    }
+
     /// Starts the next run of a replica that was stopped because of its addresses, or of the lease of its data.
     fn restart_at_once(&mut self, call: &mut Call<'_>, id: AllocId) {
         let Some(own) = self.map.get_mut(&id) else { return };

@@ -221,6 +221,9 @@ pub struct StartSpec {
     /// True if it must never run without that lease. Otherwise [`DriverCommand::Guard`] may take the lease away, and
     /// its expiry pauses the container.
     pub keeps_lease: bool,
+    /// True if the container must not run: its replica has ended, and other containers need only its volumes. The
+    /// driver answers with [`DriverEvent::Created`] instead of `Started`.
+    pub creates_only: bool,
 }
 
 /// The containers that a start may use. The allocation's own comes first, if it has one.
@@ -416,6 +419,13 @@ pub enum DriverEvent {
         alloc: AllocId,
         /// The progress.
         pull: ImagePull,
+    },
+    /// The container of a start with [`StartSpec::creates_only`] exists.
+    Created {
+        /// As in the command.
+        alloc: AllocId,
+        /// As in the command.
+        attempt: u32,
     },
     /// The facts about a container, unless they are the default. The driver sends them before `Started`, and again soon
     /// after `Adopted`. An adopted container has no empty mounts.

@@ -56,6 +56,11 @@ impl Node {
                 self.failover.on_run_changed(now);
                 self.call_owned(now, out, |owned, call| owned.on_started(call, alloc, attempt, instance, wall));
             }
+            DriverEvent::Created { alloc, attempt } => {
+                self.homes.on_started(snapshot!(self), alloc);
+                self.failover.on_run_changed(now);
+                self.call_owned(now, out, |owned, call| owned.on_created(call, alloc, attempt));
+            }
             DriverEvent::Listening { alloc } => {
                 self.call_owned(now, out, |owned, call| owned.on_listening(call, alloc))
             }

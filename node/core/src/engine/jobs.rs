@@ -53,7 +53,7 @@ impl Node {
         let Some(current) = self.view.services().get(service).cloned() else { return };
         let Some(job) = current.service.mode.job() else {
             // A node that knows no ends of services deletes them, so the owner of an ended replica writes it again.
-            if self.view.find_end(replica, current.revision).is_none() {
+            if self.view.find_recorded_end(replica, current.revision).is_none() {
                 for id in self.snapshot().own_of(replica) {
                     self.jobs.reported.remove(&id);
                     self.jobs.schedule_check(now);
@@ -156,8 +156,7 @@ impl Node {
         let current = self.view.wanted(&record.replica)?;
         let known = match current.service.mode.job() {
             Some(_) => self.view.finish(&record.replica),
-            None if self.view.has_volume_users(&record.replica.service) => return None,
-            None => self.view.find_end(&record.replica, current.revision),
+            None => self.view.find_recorded_end(&record.replica, current.revision),
         };
         let succeeded = record.phase == Phase::Exited;
         let is_known = known.is_some_and(|known| known.succeeded || !succeeded);

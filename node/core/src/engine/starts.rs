@@ -96,6 +96,7 @@ impl Node {
             may_be_done: service.mode.job().is_some() || spec.restart.condition != RestartCondition::Any,
             lease: self.lease_end(id, now),
             keeps_lease: own.is_leased(),
+            creates_only: self.view.find_end_of_lender(&own.record).is_some(),
         }))));
     }
 

@@ -32,13 +32,24 @@ impl View {
         alloc.has_listened || has_several || declares_ports(service)
     }
 
-    /// The end of a wanted replica at a revision. A service that lends its volumes has none, because its users need
-    /// its container wherever they run.
-    pub(crate) fn find_end(&self, replica: &ReplicaKey, revision: RevisionId) -> Option<&SlotResult> {
+    /// The recorded end of a wanted replica at a revision.
+    pub(crate) fn find_recorded_end(&self, replica: &ReplicaKey, revision: RevisionId) -> Option<&SlotResult> {
         let ends = self.list_results(replica).filter(|end| end.revision == revision);
         let end = ends.max_by_key(|end| end.succeeded)?;
-        let is_service = self.wanted(replica)?.service.mode.job().is_none();
-        (is_service && !self.has_volume_users(&replica.service)).then_some(end)
+        self.wanted(replica)?.service.mode.job().is_none().then_some(end)
+    }
+
+    /// The end that bars new claims of a replica at a revision. A service that lends its volumes has none, because its
+    /// users need its container wherever they run.
+    pub(crate) fn find_end(&self, replica: &ReplicaKey, revision: RevisionId) -> Option<&SlotResult> {
+        let end = self.find_recorded_end(replica, revision)?;
+        (!self.has_volume_users(&replica.service)).then_some(end)
+    }
+
+    /// The end of a claim's replica, if its service lends its volumes. The claim then gets a container that never runs.
+    pub(crate) fn find_end_of_lender(&self, alloc: &Allocation) -> Option<&SlotResult> {
+        let end = self.find_recorded_end(&alloc.replica, alloc.revision)?;
+        self.has_volume_users(&alloc.replica.service).then_some(end)
     }
 
     /// The ends of a service's replicas at the revision in force, in slot order.
@@ -51,7 +62,7 @@ impl View {
     /// dependencies of that are met.
     pub(super) fn is_end_needed(&self, replica: &ReplicaKey) -> bool {
         self.wanted(replica).is_some_and(|current| {
-            self.find_end(replica, current.revision).is_some()
+            self.find_recorded_end(replica, current.revision).is_some()
                 || (current.service.mode.job().is_none() && self.unmet_dependency(&replica.service).is_some())
         })
     }

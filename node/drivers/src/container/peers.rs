@@ -41,15 +41,16 @@ impl Engine {
             Peer::Service(service) => service,
         };
         let found = match spec.peers.get(service) {
-            Some(alloc) => self.last_started(*alloc).await?,
+            Some(alloc) => self.find_container(*alloc).await?,
             None => None,
         };
         found.ok_or_else(|| StartFailure::Other(format!("service {service} has no container on this node")))
     }
 
-    /// The id of the allocation's newest container that has been started.
-    async fn last_started(&self, alloc: AllocId) -> Result<Option<String>, StartFailure> {
+    /// The id of the allocation's newest container that has been started, or else of one that only lends its volumes.
+    async fn find_container(&self, alloc: AllocId) -> Result<Option<String>, StartFailure> {
         let found = self.list(Some(alloc)).await?;
-        Ok(found.into_iter().rfind(|found| found.state != State::Created).map(|found| found.id))
+        let started = found.iter().rfind(|found| found.state != State::Created);
+        Ok(started.or_else(|| found.last()).map(|found| found.id.clone()))
     }
 }

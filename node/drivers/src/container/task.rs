@@ -248,6 +248,18 @@ impl ContainerTask {
                 DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::Other(text) }
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
+            (None, _) if spec.creates_only => {
+                let created = Box::pin(self.create_without_start(&spec, commands)).await;
+                self.engine.finish_start(alloc, matches!(created, Ok(true))).await;
+                if created.is_ok() {
+                    self.last = Some((attempt, Exit::Lost));
+                }
+                match created {
+                    Ok(true) => DriverEvent::Created { alloc, attempt },
+                    Ok(false) => DriverEvent::Exited { alloc, attempt, exit: Exit::Lost },
+                    Err(failure) => self.describe_failed_start(attempt, failure).await,
+                }
+            }
             (None, _) => {
                 self.engine.save_stopped(alloc, None).await;
                 let launched = self.launch_with_retry(&spec, commands).await;
@@ -263,15 +275,18 @@ impl ContainerTask {
                         self.last = Some((attempt, Exit::Lost));
                         DriverEvent::Exited { alloc, attempt, exit: Exit::Lost }
                     }
-                    // The engine has gone away since the last ping, so the replica is not at fault.
-                    Err(StartFailure::Other(_)) if self.engine.is_gone().await => {
-                        DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::NoDriver }
-                    }
-                    Err(failure) => DriverEvent::StartFailed { alloc, attempt, failure },
+                    Err(failure) => self.describe_failed_start(attempt, failure).await,
                 }
             }
         };
         self.emit(event).await;
+    }
+
+    async fn describe_failed_start(&self, attempt: u32, failure: StartFailure) -> DriverEvent {
+        // If the engine has gone away since the last ping, the replica is not at fault.
+        let lacks_engine = matches!(failure, StartFailure::Other(_)) && self.engine.is_gone().await;
+        let failure = if lacks_engine { StartFailure::NoDriver } else { failure };
+        DriverEvent::StartFailed { alloc: self.alloc, attempt, failure }
     }
 
     async fn stop(&mut self, policy: &StopPolicy) {

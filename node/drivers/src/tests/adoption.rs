@@ -276,6 +276,7 @@ pub(crate) fn container_spec(alloc: AllocId) -> StartSpec {
         may_be_done: false,
         lease: None,
         keeps_lease: false,
+        creates_only: false,
     }
 }
 

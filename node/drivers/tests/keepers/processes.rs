@@ -249,6 +249,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         may_be_done: false,
         lease: None,
         keeps_lease: false,
+        creates_only: false,
     }
 }
 

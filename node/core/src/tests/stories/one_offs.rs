@@ -49,7 +49,8 @@ fn end_run(cluster: &mut Cluster, exit: Exit) -> usize {
 }
 
 fn count_runs(cluster: &Cluster) -> usize {
-    cluster.hosts.iter().flat_map(|host| &host.starts).filter(|run| run.replica.service == key("seed")).count()
+    let starts = cluster.hosts.iter().flat_map(|host| &host.starts);
+    starts.filter(|run| run.replica.service == key("seed") && !run.creates_only).count()
 }
 
 fn send(cluster: &mut Cluster, n: usize, request: Request) {
@@ -269,7 +270,7 @@ fn ended_task_runs_again_after_a_restart_a_start_an_update_or_a_removal() {
 }
 
 #[test]
-fn ended_source_of_volumes_keeps_its_container_and_runs_again_only_where_its_user_moves() {
+fn ended_source_of_volumes_keeps_its_container_and_does_not_run_where_its_user_moves() {
     let mut user = container();
     user.mode = Mode::Replicated(1);
     let service = key("seed").service;
@@ -291,11 +292,15 @@ fn ended_source_of_volumes_keeps_its_container_and_runs_again_only_where_its_use
     assert!(cluster.hosts[first].cleared.is_empty());
 
     order(&mut cluster, first, OrderEdit::Drain { deadline: None });
-    let second = end_run(&mut cluster, Exit::Code(0));
-    assert_eq!(await_run(&mut cluster, "web"), second);
+    cluster.run(LONG);
+    let second = await_run(&mut cluster, "web");
+    assert_ne!(second, first);
+    assert_eq!(count_runs(&cluster), 1);
 
     cluster.kill(second);
-    let third = end_run(&mut cluster, Exit::Code(0));
-    assert_eq!(await_run(&mut cluster, "web"), third);
-    assert_eq!(count_runs(&cluster), 3);
+    let runs_user = |host: usize, cluster: &Cluster| {
+        host != second && cluster.hosts[host].running.values().any(|run| run.replica.service == key("web"))
+    };
+    cluster.until("the user runs on the last host", 120, |cluster| (0..3).any(|host| runs_user(host, cluster)));
+    assert_eq!(count_runs(&cluster), 1);
 }

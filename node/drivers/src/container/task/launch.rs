@@ -65,15 +65,38 @@ impl ContainerTask {
         if self.await_or_cancel(engine.wait_for_rules(spec), launch).await.transpose()?.is_none() {
             return Ok(None);
         }
-        let pulled = list_pulled(&spec.workload);
-        let files = engine.report_pulls(self.alloc, pulled, self.events.clone(), engine.fetch_files(&spec.workload));
-        if self.await_or_cancel(files, launch).await.transpose()?.is_none() {
+        if !self.fetch_files(launch).await? {
             return Ok(None);
         }
         match previous {
             Some(previous) => Box::pin(self.launch_after(previous, launch)).await,
             None => Box::pin(self.launch_new(launch)).await,
         }
+    }
+
+    /// Gives the allocation a container whose volumes others can mount. Returns false if that was cancelled.
+    pub(super) async fn create_without_start(
+        &mut self,
+        spec: &StartSpec,
+        commands: &mut Inbox,
+    ) -> Result<bool, StartFailure> {
+        let previous = self.find_previous(spec).await?;
+        if let Some(own) = previous.filter(|previous| previous.alloc == spec.alloc) {
+            self.engine.stop(&own).await;
+            return Ok(true);
+        }
+
+        let launch = &mut Launch { spec, lease: None, commands };
+        Ok(self.fetch_files(launch).await? && self.create(launch).await?.is_some())
+    }
+
+    /// Fetches the shipped files that a container mounts. Returns false if the start was cancelled.
+    async fn fetch_files(&mut self, launch: &mut Launch<'_>) -> Result<bool, StartFailure> {
+        let engine = Arc::clone(&self.engine);
+        let spec = launch.spec;
+        let pulled = list_pulled(&spec.workload);
+        let files = engine.report_pulls(self.alloc, pulled, self.events.clone(), engine.fetch_files(&spec.workload));
+        Ok(self.await_or_cancel(files, launch).await.transpose()?.is_some())
     }
 
     /// Finds the container of the replica's last run on this host, and removes the allocation's older ones.

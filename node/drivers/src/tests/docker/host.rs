@@ -197,6 +197,7 @@ impl Host {
             may_be_done: true,
             lease: None,
             keeps_lease: false,
+            creates_only: false,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use dunlin_core::contract::{Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{
     AllocId, ContainerOption, Content, CpuScheduling, EngineDevices, Hook, Mount, MountSource, Peer, ServiceName,
     Volume, VolumesFrom, Workload,
@@ -193,6 +193,24 @@ async fn volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps
     assert_eq!(host.exit(1).await, Exit::Code(1));
     let log = collect(host.drivers.logs(reader.alloc, LogQuery::default())).await;
     assert!(log.contains("123123") && log.contains("Read-only file system"), "{log}");
+}
+
+#[tokio::test]
+async fn container_that_is_only_created_lends_its_volumes_also_after_an_agent_restart() {
+    let test = "container_that_is_only_created_lends_its_volumes_also_after_an_agent_restart";
+    let Some(image) = image(test, &["VOLUME /image"]) else { return };
+    let mut host = Host::new().await;
+    let seed = with(host.spec(1, &image.name, "touch /image/seed"), vec![ContainerOption::SharesVolumes]);
+    host.start(StartSpec { creates_only: true, ..seed });
+    assert_eq!(host.event().await, DriverEvent::Created { alloc: host.alloc(), attempt: 1 });
+    let mut host = host.restart(async || {}).await;
+    assert_eq!(host.adopted().await.len(), 1);
+
+    let reader = host.spec(1, &image.name, "grep -q ' /image ro' /proc/self/mountinfo && ! test -e /image/seed");
+    let source = VolumesFrom { peer: peer(), read_only: true };
+    let reader = user_of_peer(&host, with(reader, vec![ContainerOption::VolumesFrom(vec![source])]));
+    host.run(reader).await;
+    assert_eq!(host.exit(1).await, Exit::Code(0));
 }
 
 #[tokio::test]

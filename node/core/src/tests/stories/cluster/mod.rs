@@ -636,6 +636,8 @@ impl Cluster {
                 } else if host.lost_volumes && !spec.data.is_empty() {
                     let failure = StartFailure::Other("its volume is gone".to_string());
                     DriverEvent::StartFailed { alloc, attempt, failure }
+                } else if spec.creates_only {
+                    DriverEvent::Created { alloc, attempt }
                 } else {
                     host.running.insert(alloc, *spec);
                     self.report_facts(n, alloc, attempt, LATENCY);
