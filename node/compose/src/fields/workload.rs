@@ -206,7 +206,12 @@ fn directory(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option
 
 /// `stop_signal` and `stop_grace_period`.
 pub(crate) fn stop(fields: &Fields<'_>, is_process: bool, log: &mut Log<'_>) -> StopPolicy {
-    let signal = fields.get("stop_signal").and_then(|v| signal(v, is_process, log)).unwrap_or_else(|| "SIGTERM".into());
+    let signal = match fields.get("stop_signal").and_then(|v| signal(v, is_process, log)) {
+        // A stored `SIGTERM` stands for the image's signal. Engines and nodes of all versions know the short name too.
+        Some(name) if name == "SIGTERM" && !is_process => "TERM".into(),
+        Some(name) => name,
+        None => "SIGTERM".into(),
+    };
     let grace = fields.get("stop_grace_period").and_then(|v| duration(v, log)).unwrap_or(DEFAULT_GRACE);
     StopPolicy { signal, grace }
 }

@@ -255,7 +255,10 @@ fn actual_facts(Service { mode, spec }: &Service, has_restart: bool) -> Facts {
     let constraints = constraints.filter(|constraint| constraint.attribute != "node.platform.arch");
     facts.extend(constraints.map(|constraint| format!("constraint: {constraint}")));
     facts.extend(has_restart.then(|| format!("restart: {:?}", spec.restart.condition)));
-    facts.extend((spec.stop.signal != "SIGTERM").then(|| format!("stop_signal: {}", spec.stop.signal)));
+    facts.extend(
+        (!matches!(spec.stop.signal.as_str(), "SIGTERM" | "TERM"))
+            .then(|| format!("stop_signal: {}", spec.stop.signal)),
+    );
     facts
         .extend((spec.stop.grace.as_secs() != 10).then(|| format!("stop_grace_period: {}", spec.stop.grace.as_secs())));
     facts.into_iter().collect()

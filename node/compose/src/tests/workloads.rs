@@ -329,3 +329,12 @@ fn variables_that_compose_would_rewrite_are_listed() {
         assert_eq!(count_warnings(value), 0, "{value}");
     }
 }
+
+#[test]
+fn stated_sigterm_differs_from_the_default_only_for_a_container() {
+    for name in ["SIGTERM", "TERM", "15"] {
+        assert_eq!(image(&format!("stop_signal: {name}")).spec.stop.signal, "TERM");
+        assert_eq!(process(&format!("stop_signal: {name}")).spec.stop.signal, "SIGTERM");
+    }
+    assert_eq!(image("").spec.stop.signal, "SIGTERM");
+}

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use self::settings::{Settings, items, read_mounts, read_settings, text};
 use super::dns::DnsSettings;
-use super::engine::{DEFAULT_SIGNAL, read_check};
+use super::engine::read_check;
 use super::request::Definition;
 
 /// A setting that a container has with another value than its service. Values can be secret, so only ports have them.
@@ -143,10 +143,6 @@ impl<'a> Wanted<'a> {
         }
         if host.runtime.is_none() && found.get("runtime").is_some_and(|name| name == "runc") {
             exempt.push("runtime");
-        }
-        // A specification does not tell `stop_signal: SIGTERM` from none, so the sample has the image's signal.
-        if spec.stop.signal == DEFAULT_SIGNAL && !found.contains_key("stop_signal") {
-            exempt.push("stop_signal");
         }
         // The node selects reserved GPUs at the start.
         if spec.placing.devices.iter().any(|request| request.milli > 0) {

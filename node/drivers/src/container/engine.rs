@@ -95,7 +95,8 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// restart with other settings.
 const BRIDGE_FRESH_FOR: Duration = Duration::from_secs(60);
 const LABEL: &str = "dunlin.";
-/// A spec's default stop signal. It stands for the image's own stop signal, if there is one.
+/// A spec's default stop signal. It stands for the image's own stop signal, if there is one. A file's own
+/// `stop_signal: SIGTERM` is stored as `TERM`.
 pub(super) const DEFAULT_SIGNAL: &str = "SIGTERM";
 
 /// One node's client for the engine.

@@ -122,3 +122,16 @@ fn check_may_inherit_only_the_times_that_the_file_omits() {
     service.spec.health = Some(HealthCheck { interval: Duration::from_secs(7), ..check });
     assert_eq!(compare(&service, &sample, &with_check("own", 5)), ["healthcheck"]);
 }
+
+#[test]
+fn stated_sigterm_replaces_the_signal_of_the_image() {
+    let with_signal = |name: &str| json!({"Config": {"StopSignal": name}});
+    let mut service = service(Vec::new());
+    assert_eq!(compare(&service, &with_signal("SIGQUIT"), &with_signal("SIGTERM")), ["stop_signal"]);
+
+    service.spec.stop.signal = "TERM".into();
+    let wanted = Wanted::new(&StackName::new("shop").unwrap(), &service, service.spec.workload.image().unwrap());
+    assert_eq!(wanted.request_sample("id")["StopSignal"], "TERM");
+    assert_eq!(compare(&service, &with_signal("TERM"), &with_signal("SIGTERM")), [""; 0]);
+    assert_eq!(compare(&service, &with_signal("TERM"), &with_signal("SIGQUIT")), ["stop_signal"]);
+}
