@@ -297,8 +297,9 @@ fn read_services(
     templates::mark(&mut found);
     fields::mark_together(&mut found);
     let port_requests = fields::take_port_requests(&mut found);
+    let stated_times = fields::take_stated_times(&mut found);
     pre_start::mark_jobs(services, &mut found);
-    fields::apply_compose_defaults(&mut found, &port_requests, &without_restart);
+    fields::apply_compose_defaults(&mut found, &port_requests, &stated_times, &without_restart);
     order.check_and_link(&mut found, log);
     // A reference to an unreadable service would cause a misleading second error.
     if !broken {

@@ -39,6 +39,11 @@ const BEHAVIOURS: &[Behaviour] = &[
         off: "an unhealthy only replica no longer keeps running",
     },
     Behaviour {
+        is_on: |spec| spec.health.is_some() && spec.check_overrides.is_some(),
+        on: "its check now takes omitted times from the image",
+        off: "its check no longer takes times from the image",
+    },
+    Behaviour {
         is_on: |spec| spec.stops_for_jobs,
         on: "now stops before its migration",
         off: "no longer stops before its migration",

@@ -158,7 +158,7 @@ fn write_service(definition: &Definition<'_>, project: &mut Project<'_>) -> Mapp
     out.put("x-dunlin.copy_pause", spec.copy_pause.map(duration));
     out.put("x-dunlin.http", spec.http.iter().filter_map(|route| route.parse::<Value>().ok()).collect::<Value>());
     if let Some(check) = &spec.health {
-        write_health(check, &mut out);
+        write_health(check, spec.check_overrides.is_none(), &mut out);
     }
     if let Some(overrides) = spec.check_overrides {
         write_check_overrides(overrides, &mut out);
@@ -181,7 +181,8 @@ fn write_port_variable(spec: &ServiceSpec, out: &mut Mapping) {
     }
 }
 
-fn write_health(check: &HealthCheck, out: &mut Mapping) {
+/// Writes a check. If it takes times from its image, it has none of its own here: its overrides have those of the file.
+fn write_health(check: &HealthCheck, has_own_times: bool, out: &mut Mapping) {
     let (section, key, probe) = match &check.probe {
         Probe::Command(argv) => {
             ("healthcheck", "test", ["CMD"].into_iter().chain(argv.iter().map(String::as_str)).collect())
@@ -191,6 +192,9 @@ fn write_health(check: &HealthCheck, out: &mut Mapping) {
     };
     let path = |key: &str| format!("{section}.{key}");
     out.set(&path(key), probe);
+    if !has_own_times {
+        return;
+    }
     out.set(&path("interval"), duration(check.interval));
     out.set(&path("timeout"), duration(check.timeout));
     out.set(&path("retries"), check.retries);

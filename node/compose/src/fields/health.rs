@@ -63,6 +63,17 @@ impl Times {
         times
     }
 
+    /// Replaces each zero by its default.
+    fn fill(self, defaults: Self) -> Self {
+        let choose = |own: Duration, default: Duration| if own.is_zero() { default } else { own };
+        Self {
+            interval: choose(self.interval, defaults.interval),
+            timeout: choose(self.timeout, defaults.timeout),
+            retries: if self.retries == 0 { defaults.retries } else { self.retries },
+            start_period: choose(self.start_period, defaults.start_period),
+        }
+    }
+
     fn check(self, probe: Probe) -> HealthCheck {
         let Self { interval, timeout, retries, start_period } = self;
         HealthCheck { probe, interval, timeout, retries, start_period }
@@ -71,20 +82,20 @@ impl Times {
 
 /// The meaning of Compose's `healthcheck`.
 enum ComposeCheck {
-    /// It has a `test`.
-    Own(HealthCheck),
+    /// It has a `test`. The check has Docker's defaults in place of the times that the file omits.
+    Own { check: HealthCheck, stated: CheckOverrides },
     /// It disables the image's check, or changes its timing.
     OfImage(CheckOverrides),
 }
 
-/// Reads a service's `healthcheck`. Returns its check, or else the settings for the image's check.
+/// Reads a service's `healthcheck`. Returns its check, and the settings that replace those of the image's check.
 pub(crate) fn compose(
     service: &Fields<'_>,
     is_exec: bool,
     log: &mut Log<'_>,
 ) -> (Option<HealthCheck>, Option<CheckOverrides>) {
     match service.get("healthcheck").and_then(|value| read_compose(value, is_exec, log)) {
-        Some(ComposeCheck::Own(check)) => (Some(check), None),
+        Some(ComposeCheck::Own { check, stated }) => (Some(check), (!is_exec).then_some(stated)),
         Some(ComposeCheck::OfImage(overrides)) if overrides != CheckOverrides::default() => (None, Some(overrides)),
         Some(ComposeCheck::OfImage(_)) | None => (None, None),
     }
@@ -94,23 +105,24 @@ pub(crate) fn compose(
 fn read_compose(value: &Value<'_>, is_exec: bool, log: &mut Log<'_>) -> Option<ComposeCheck> {
     let fields = Fields::read(&schema::HEALTHCHECK, value, log)?;
     let test = fields.get("test").filter(|test| !matches!(&test.node.kind, Kind::List(items) if items.is_empty()));
-    let times = if test.is_some() { COMPOSE_DEFAULTS } else { UNSET }.read(&fields, log);
+    let times = UNSET.read(&fields, log);
+    let stated = CheckOverrides {
+        disable: false,
+        interval_ms: millis(times.interval),
+        timeout_ms: millis(times.timeout),
+        retries: times.retries,
+        start_period_ms: millis(times.start_period),
+    };
     let is_disabled = fields.get("disable").and_then(|v| v.boolean(log)).unwrap_or(false);
     let overrides = match test {
         Some(test) if !is_disabled && let Some(argv) = command(test, log) => {
-            return Some(ComposeCheck::Own(times.check(Probe::Command(argv))));
+            return Some(ComposeCheck::Own { check: times.fill(COMPOSE_DEFAULTS).check(Probe::Command(argv)), stated });
         }
         None if !is_disabled && is_exec => {
             value.warn_once(log, "a health check without 'test' has no effect on a process", "add 'test'");
             return None;
         }
-        None if !is_disabled => CheckOverrides {
-            disable: false,
-            interval_ms: millis(times.interval),
-            timeout_ms: millis(times.timeout),
-            retries: times.retries,
-            start_period_ms: millis(times.start_period),
-        },
+        None if !is_disabled => stated,
         Some(_) | None => CheckOverrides { disable: true, ..CheckOverrides::default() },
     };
     (!is_exec).then_some(ComposeCheck::OfImage(overrides))

@@ -45,7 +45,7 @@ pub use environment::UnquotedVariable;
 pub(crate) use environment::find_unquoted;
 pub(crate) use labels::find_added_labels;
 pub(crate) use networks::Networks;
-pub(crate) use omitted::{apply_compose_defaults, take_port_requests};
+pub(crate) use omitted::{apply_compose_defaults, take_port_requests, take_stated_times};
 pub(crate) use peers::link_peers;
 pub(crate) use placement::RulePlaces;
 pub(crate) use ports::Port;

@@ -2,9 +2,11 @@
 //!
 //! Each rule sets a field only where it makes a difference, because that gives a deployed service a new revision.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 
-use dunlin_gossip::model::{Probe, RestartCondition, RolloutPolicy, Service, ServiceName, ServiceSpec, UpdatePolicy};
+use dunlin_gossip::model::{
+    CheckOverrides, Probe, RestartCondition, RolloutPolicy, Service, ServiceName, ServiceSpec, UpdatePolicy,
+};
 
 use crate::parse::Services;
 
@@ -23,11 +25,25 @@ pub(crate) fn take_port_requests(services: &mut Services) -> BTreeSet<ServiceNam
     asking
 }
 
+/// Takes the times that each `healthcheck` with a `test` states, so that no step of `pre_start` runs for them.
+pub(crate) fn take_stated_times(services: &mut Services) -> BTreeMap<ServiceName, CheckOverrides> {
+    let mut stated = BTreeMap::new();
+    for (name, (service, _)) in services {
+        if service.spec.health.is_some()
+            && let Some(times) = service.spec.check_overrides.take()
+        {
+            stated.insert(name.clone(), times);
+        }
+    }
+    stated
+}
+
 /// Applies the rules to all containers of a file. Call it after the steps of `pre_start` are marked, since they run
 /// again when the hash of their service changes.
 pub(crate) fn apply_compose_defaults(
     services: &mut Services,
     port_requests: &BTreeSet<ServiceName>,
+    stated_times: &BTreeMap<ServiceName, CheckOverrides>,
     without_restart: &BTreeSet<ServiceName>,
 ) {
     for (name, (service, policy)) in services {
@@ -40,6 +56,9 @@ pub(crate) fn apply_compose_defaults(
         if service.mode.job().is_none() {
             service.spec.spares_only_replica = has_compose_check(&service.spec) && !asks_for_healing(&service.spec);
             service.spec.stops_for_jobs = stops_for_jobs(service, policy);
+            if let Some(stated) = stated_times.get(name).filter(|stated| omits_time(&service.spec, stated)) {
+                service.spec.check_overrides = Some(*stated);
+            }
             if without_restart.contains(name) {
                 // A node that does not know the flag reads `on-failure`, which does not repeat a success either.
                 service.spec.restart.condition = RestartCondition::OnFailure;
@@ -51,6 +70,12 @@ pub(crate) fn apply_compose_defaults(
 
 fn has_compose_check(spec: &ServiceSpec) -> bool {
     spec.health.as_ref().is_some_and(|check| matches!(check.probe, Probe::Command(_)))
+}
+
+/// True if a `healthcheck` leaves a time to the image.
+fn omits_time(spec: &ServiceSpec, stated: &CheckOverrides) -> bool {
+    [stated.interval_ms, stated.timeout_ms, stated.start_period_ms, stated.retries.into()].contains(&0)
+        || spec.workload.start_interval().is_none()
 }
 
 fn asks_for_healing(spec: &ServiceSpec) -> bool {

@@ -111,7 +111,7 @@ fn health_checks_become_probes() {
 }
 
 #[test]
-fn health_check_without_test_applies_to_that_of_the_image() {
+fn health_check_records_what_it_changes_in_that_of_the_image() {
     use dunlin_gossip::model::CheckOverrides;
     let read = |check: &str| {
         let project = parse_ok(&wrap(&format!("image: i\nhealthcheck: {check}")));
@@ -124,7 +124,8 @@ fn health_check_without_test_applies_to_that_of_the_image() {
         read("{interval: 5s, retries: 9}"),
         Some(CheckOverrides { interval_ms: 5_000, retries: 9, ..unchanged })
     );
-    assert_eq!(read("{test: x, interval: 5s}"), None);
+    assert_eq!(read("{test: x, interval: 30s}"), Some(CheckOverrides { interval_ms: 30_000, ..unchanged }));
+    assert_eq!(read("{test: x, interval: 1s, timeout: 1s, retries: 1, start_period: 1s, start_interval: 1s}"), None);
     assert_eq!(read("{disable: false}"), None);
 }
 

@@ -60,6 +60,9 @@ impl OwnAllocation {
     pub(crate) fn check(&self) -> Option<(&HealthCheck, Option<Duration>)> {
         let spec = self.spec()?;
         let start_interval = spec.workload.start_interval();
+        if let Some(merged) = &self.merged_check {
+            return Some((&merged.check, start_interval.or(merged.start_interval)));
+        }
         match (&spec.health, self.side_check.as_deref()) {
             (Some(check), _) => Some((check, start_interval)),
             (None, Some(SideCheck::Image(image))) => Some((&image.check, start_interval.or(image.start_interval))),
@@ -85,8 +88,17 @@ impl OwnAllocation {
             && !others.any(|(node, _, other)| other.phase.is_live() && view.is_up(node))
     }
 
+    /// Gives the file's check the times of the image's check that the file omits.
+    pub(super) fn inherit_times(&mut self, image: Option<&ImageCheck>) {
+        let written = self.spec().and_then(|spec| spec.health.as_ref().zip(spec.check_overrides));
+        self.merged_check = written.zip(image).map(|((own, stated), image)| {
+            Box::new(ImageCheck { check: image.merge_into(own, stated), start_interval: image.start_interval })
+        });
+    }
+
     /// Keeps the driver's facts about the current run.
     pub(crate) fn set_facts(&mut self, facts: ContainerFacts) {
+        self.inherit_times(facts.image_check.as_ref());
         let is_on_host = self.spec().is_some_and(|spec| spec.workload.is_on_host_network());
         let side_check = match facts.image_check {
             _ if self.has_own_check() || self.job().is_some() => None,
@@ -141,7 +153,10 @@ impl OwnAllocation {
         // The last agent may have ended before it learnt whether the image has a check.
         self.record.awaits_image_check &= self.record.image_health.is_some();
         if self.has_own_check() {
-            self.side_check = None;
+            // The driver's facts may have arrived before the service was known.
+            if let Some(SideCheck::Image(image)) = self.side_check.take().map(|check| *check) {
+                self.inherit_times(Some(&image));
+            }
             return self.begin_probes(now, self.record.ready, self.has_had_data());
         }
 

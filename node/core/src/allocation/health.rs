@@ -26,7 +26,10 @@ impl OwnAllocations {
         let Some(own) = self.map.get_mut(&id).filter(|own| own.attempt == attempt) else { return };
         match own.record.phase {
             Phase::Starting => own.set_facts(facts),
-            Phase::Running if own.side_check.is_none() && !own.has_own_check() => {
+            Phase::Running | Phase::Healthy | Phase::Unhealthy if own.has_own_check() => {
+                own.inherit_times(facts.image_check.as_ref());
+            }
+            Phase::Running if own.side_check.is_none() => {
                 own.set_facts(facts);
                 if own.service.is_some() && !own.is_paused {
                     own.begin_side_check(call.now);

@@ -93,7 +93,7 @@ use stop_state::StopState;
 use stray::Stray;
 use uptime::Uptime;
 
-use crate::contract::StoppedContainer;
+use crate::contract::{ImageCheck, StoppedContainer};
 use crate::view::{View, held};
 
 /// Changes that are not urgent are published together after this delay.
@@ -136,6 +136,8 @@ pub(crate) struct OwnAllocation {
     restarts: Restarts,
     health: Option<Health>,
     side_check: Option<Box<SideCheck>>,
+    /// The file's check with the times that it takes from this run's image, if it takes any.
+    merged_check: Option<Box<ImageCheck>>,
     /// The number of mounts that were empty when this run started.
     empty_mounts: u32,
     /// True if another of its mounts had files then.
@@ -199,6 +201,7 @@ impl OwnAllocation {
             restarts: Restarts::default(),
             health: None,
             side_check: None,
+            merged_check: None,
             empty_mounts: 0,
             has_files: false,
             has_run: false,
@@ -308,7 +311,7 @@ impl OwnAllocation {
 
     /// How long a replica may stay unhealthy before it is restarted.
     fn unhealthy_timeout(&self) -> Duration {
-        let interval = self.spec().and_then(|s| s.health.as_ref()).map_or(Duration::ZERO, |h| h.interval);
+        let interval = self.check().map_or(Duration::ZERO, |(check, _)| check.interval);
         let patience = interval.saturating_mul(3).max(Duration::from_secs(10));
         if planted(Bug::HungLeftAlone) { Duration::MAX } else { patience }
     }

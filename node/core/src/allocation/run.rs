@@ -47,6 +47,7 @@ impl OwnAllocation {
         self.record.detail = detail;
         self.health = None;
         self.side_check = None;
+        self.merged_check = None;
         self.empty_mounts = 0;
         self.is_first_run = false;
         self.record.image_health = None;

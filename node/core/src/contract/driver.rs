@@ -397,6 +397,21 @@ pub struct ImageCheck {
     pub start_interval: Option<Duration>,
 }
 
+impl ImageCheck {
+    /// The file's check with this one's times in place of those that are not `stated`, as Docker merges them.
+    #[must_use]
+    pub fn merge_into(&self, own: &HealthCheck, stated: CheckOverrides) -> HealthCheck {
+        let choose = |stated_ms: u64, own: Duration, of_image: Duration| if stated_ms == 0 { of_image } else { own };
+        HealthCheck {
+            probe: own.probe.clone(),
+            interval: choose(stated.interval_ms, own.interval, self.check.interval),
+            timeout: choose(stated.timeout_ms, own.timeout, self.check.timeout),
+            retries: if stated.retries == 0 { self.check.retries } else { own.retries },
+            start_period: choose(stated.start_period_ms, own.start_period, self.check.start_period),
+        }
+    }
+}
+
 /// The facts about a container that only its host knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ContainerFacts {

@@ -74,7 +74,8 @@ impl Node {
             reuse: self.owned.find_reuse(&self.view, own),
             names: names_for_start(self.snapshot(), own),
             labels: spec.labels.clone(),
-            check_overrides: spec.check_overrides,
+            // The node runs a check that has a `test`, so the engine keeps the image's as it is.
+            check_overrides: spec.check_overrides.filter(|_| spec.health.is_none()),
             environment: environment(id, &own.record, spec, &self.config.header),
             default_variables: default_variables(&own.record, spec),
             ports: own.record.ports.clone(),

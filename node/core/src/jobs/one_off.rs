@@ -41,7 +41,9 @@ pub fn make_job(view: &View, key: &ServiceKey, service: Service) -> (Service, Ve
     spec.labels.insert(RUN_OF_LABEL.to_string(), key.service.to_string());
     spec.restart.condition = RestartCondition::None;
     spec.restarts_only_server = false;
-    spec.health = None;
+    if spec.health.take().is_some() {
+        spec.check_overrides = None;
+    }
     spec.prefer = Prefer::Ready;
     // The service's names and addresses lead to its replicas only.
     spec.cased_container_name = None;

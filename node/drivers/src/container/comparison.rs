@@ -14,9 +14,7 @@ use std::fmt;
 
 use bollard::models::ContainerCreateBody;
 use dunlin_core::template;
-use dunlin_gossip::model::{
-    ContainerOption, HealthCheck, Image, Logging, Peer, Probe, RestartCondition, Service, StackName,
-};
+use dunlin_gossip::model::{ContainerOption, Image, Logging, Peer, Probe, RestartCondition, Service, StackName};
 use serde_json::{Value, json};
 
 use self::settings::{Settings, items, read_mounts, read_settings, text};
@@ -67,7 +65,7 @@ impl<'a> Wanted<'a> {
             stack,
             image,
             environment: &spec.environment,
-            check_overrides: spec.check_overrides,
+            check_overrides: spec.check_overrides.filter(|_| spec.health.is_none()),
             stop: &spec.stop,
             limits: spec.limits,
             pids_limit: spec.pids_limit,
@@ -203,29 +201,24 @@ impl<'a> Wanted<'a> {
 
     /// The node runs a check that has a `test`, so the sample has only the image's.
     fn has_same_check(&self, sample: &Value, running: &Value) -> bool {
-        let read = |check: &Value| Some(read_check(serde_json::from_value(json!({"Healthcheck": check})).ok()?)?.check);
-        let found = read(&running["Config"]["Healthcheck"]);
-        let own = self.service.spec.health.as_ref().filter(|check| matches!(check.probe, Probe::Command(_)));
-        let Some(own) = own else { return found == read(&sample["Config"]["Healthcheck"]) };
+        let read = |container: &Value| {
+            read_check(serde_json::from_value(json!({"Healthcheck": container["Config"]["Healthcheck"]})).ok()?)
+        };
+        let found = read(running).map(|found| found.check);
+        let of_image = read(sample);
+        let spec = &self.service.spec;
+        let Some(own) = spec.health.as_ref().filter(|check| matches!(check.probe, Probe::Command(_))) else {
+            return found == of_image.map(|image| image.check);
+        };
 
-        // For a time that the file omits, the engine takes the image's and dunlin takes the default.
-        let of_image = read(&sample["Config"]["Healthcheck"]);
-        let defaults = read(&json!({"Test": ["CMD", "true"]}));
-        let (Some(found), Some(defaults)) = (found, defaults) else { return false };
-        let list_times = |check: &HealthCheck| {
-            [
-                check.interval.as_millis(),
-                check.timeout.as_millis(),
-                check.start_period.as_millis(),
-                check.retries.into(),
-            ]
-        };
-        let inherited = list_times(of_image.as_ref().unwrap_or(&defaults));
-        let [own_times, found_times, default_times] = [own, &found, &defaults].map(list_times);
-        let is_same = |at: usize| {
-            found_times[at] == own_times[at] || (own_times[at] == default_times[at] && found_times[at] == inherited[at])
-        };
-        found.probe == own.probe && (0..own_times.len()).all(is_same)
+        let Some(found) = found else { return false };
+        let Some(image) = of_image else { return found == *own };
+        match spec.check_overrides {
+            Some(stated) => found == image.merge_into(own, stated),
+            // A job takes no times from its image, and does not record which ones its file omits.
+            None if self.service.mode.job().is_some() => found.probe == own.probe,
+            None => found == *own,
+        }
     }
 
     /// The engine adds its `log-opts` of that time to a container, so only the options of the file count.

@@ -1,9 +1,9 @@
 //! Failed replicas and container engines: what happens, and what users see.
 
-use dunlin_gossip::model::{DriverKind, Image, Service, Workload};
+use dunlin_gossip::model::{CheckOverrides, DriverKind, Image, Service, Workload};
 
 use super::*;
-use crate::contract::DriverEvent;
+use crate::contract::{ContainerFacts, DriverEvent, ImageCheck};
 use crate::query;
 
 pub(super) fn with_engines(nodes: usize) -> Cluster {
@@ -37,6 +37,34 @@ fn replica_stopped_for_its_health_names_the_failed_check() {
     cluster.hosts[0].unhealthy = true;
     cluster.until("it is restarted", 30, |f| f.ps(0)[0].restarts == 1);
     assert_eq!(cluster.ps(0)[0].detail, "stopped by dunlin: health check failed 3 times: 503");
+}
+
+#[test]
+fn check_takes_the_start_period_of_its_image_unless_the_file_has_one() {
+    let second = Duration::from_secs(1);
+    let probe = Probe::Command(vec!["check".to_string()]);
+    let check = HealthCheck { probe, interval: second, timeout: second, retries: 3, start_period: second };
+    let of_image = HealthCheck { start_period: Duration::from_secs(600), ..check.clone() };
+    let image_check = Some(ImageCheck { check: of_image, start_interval: None });
+    let omitted = CheckOverrides::default();
+    let stated = CheckOverrides { start_period_ms: 1_000, ..omitted };
+    for (overrides, phase) in [(Some(omitted), "running"), (Some(stated), "unhealthy"), (None, "unhealthy")] {
+        let mut cluster = with_engines(1);
+        cluster.hosts[0].facts = Some(ContainerFacts { image_check: image_check.clone(), ..ContainerFacts::default() });
+        cluster.hosts[0].unhealthy = true;
+        let mut web = container();
+        web.spec.health = Some(check.clone());
+        web.spec.check_overrides = overrides;
+        web.spec.spares_only_replica = true;
+        cluster.deploy(0, &[("web", web)]);
+        cluster.run(Duration::from_secs(60));
+        assert_eq!(cluster.ps(0)[0].phase, phase, "{overrides:?}");
+
+        cluster.kill_agent(0);
+        cluster.boot(0);
+        cluster.run(Duration::from_secs(60));
+        assert_eq!(cluster.ps(0)[0].phase, phase, "{overrides:?} after an agent restart");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_gossip::model::{Mode, PortSpec, Protocol, ServiceName, ServiceSpec, Workload};
+use dunlin_gossip::model::{CheckOverrides, HealthCheck, Mode, PortSpec, Protocol, ServiceName, ServiceSpec, Workload};
 
 use super::*;
 
@@ -113,13 +113,15 @@ fn check_may_inherit_only_the_times_that_the_file_omits() {
         retries: 3,
         start_period: Duration::ZERO,
     };
-    service.spec.health = Some(check.clone());
+    service.spec.health = Some(check);
+    service.spec.check_overrides = Some(CheckOverrides::default());
     let sample = with_check("of image", 5);
     assert_eq!(compare(&service, &sample, &with_check("own", 5)), [""; 0]);
     assert_eq!(compare(&service, &sample, &with_check("own", 6)), ["healthcheck"]);
     assert_eq!(compare(&service, &sample, &with_check("other", 5)), ["healthcheck"]);
 
-    service.spec.health = Some(HealthCheck { interval: Duration::from_secs(7), ..check });
+    service.spec.check_overrides = Some(CheckOverrides { interval_ms: 30_000, ..CheckOverrides::default() });
+    assert_eq!(compare(&service, &sample, &with_check("own", 30)), [""; 0]);
     assert_eq!(compare(&service, &sample, &with_check("own", 5)), ["healthcheck"]);
 }
 
