@@ -13,7 +13,7 @@ mod source;
 mod supervisor;
 mod undo;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, stdin};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use dunlin_api::{ListServices, ListStacks, ListVolumes, WrittenBody};
+use dunlin_api::{InspectService, ListServices, ListStacks, ListVolumes, WrittenBody};
 use nix::sys::signal::Signal;
 
 use self::containers::Container;
@@ -82,7 +82,7 @@ pub(super) fn run(client: &Client, args: &MoveIn) -> CommandResult {
     plan.prepare(client)?;
 
     let written = switch_over(client, &plan, args)?;
-    containers::remove_parked(&stack)?;
+    containers::remove_parked(&stack, &plan.list_provided_files())?;
     locations::print_table(&locations::fetch_placed(client, &stack, written.hlc))?;
     render::print_line(&format!("{stack} has moved in; deploy changes with: {}", plan.source.describe_deploy()))?;
     Ok(write::code(&written))
@@ -209,9 +209,23 @@ fn finish_earlier_move(client: &Client, stack: &str, containers: &[Container], a
     for stack_wait in StackWait::for_restart(client, 0, &services)? {
         stack_wait.wait(client, &WrittenBody::default(), &mut Deadline::of_flag(&args.durability))?;
     }
-    containers::remove_parked(stack)?;
+    containers::remove_parked(stack, &fetch_provided_files(client, &services)?)?;
     render::print_line(&format!("{stack} has moved in"))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The paths of the configs and secrets of deployed services, by the names that their file gives them.
+fn fetch_provided_files(client: &Client, services: &[String]) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+    let mut provided = BTreeMap::new();
+    for key in services {
+        let compose = client.get(InspectService { service: Some(key.clone()), revision: None })?.compose;
+        for (name, service) in compose["services"].as_object().into_iter().flatten() {
+            let files = ["configs", "secrets"].into_iter().filter_map(|kind| service[kind].as_array()).flatten();
+            let targets: Vec<String> = files.filter_map(|file| file["target"].as_str()).map(str::to_owned).collect();
+            provided.insert(name.clone(), targets);
+        }
+    }
+    Ok(provided)
 }
 
 /// Checks that the deployed stack has replaced these containers. A plain deploy may have made it instead of a move.

@@ -163,8 +163,9 @@ impl Container {
     }
 
     /// The files that it has written outside its mounts. Under Compose they last until the container is replaced.
-    pub(super) fn list_own_files(&self) -> Result<Vec<String>, Failure> {
-        Ok(select_own_files(&self.call("list the files of", "GET", "/changes", "")?, &self.mounts))
+    /// `provided` has the targets of its configs and secrets: Compose copies those without a `file` into the container.
+    pub(super) fn list_own_files(&self, provided: &[String]) -> Result<Vec<String>, Failure> {
+        Ok(select_own_files(&self.call("list the files of", "GET", "/changes", "")?, &self.description, provided))
     }
 }
 
@@ -189,10 +190,13 @@ fn read_mounts(container: &Value) -> BTreeMap<String, Mount> {
 }
 
 /// Selects the new and changed files among the engine's list of changes.
-fn select_own_files(changes: &Value, mounts: &BTreeMap<String, Mount>) -> Vec<String> {
+fn select_own_files(changes: &Value, container: &Value, provided: &[String]) -> Vec<String> {
     const DELETED: u64 = 2;
     let changes: Vec<_> = items(changes).map(|change| (text(&change["Path"]), change["Kind"] == DELETED)).collect();
-    own_files::select(&changes, &mounts.keys().map(String::as_str).collect::<Vec<_>>())
+    let mounts = items(&container["Mounts"]).filter_map(|mount| mount["Destination"].as_str());
+    let tmpfs = container["HostConfig"]["Tmpfs"].as_object().into_iter().flatten().map(|(target, _)| target);
+    let targets: Vec<String> = mounts.chain(tmpfs.chain(provided).map(String::as_str)).map(normalize).collect();
+    own_files::select(&changes, &targets.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// The name of a parked container, such as `shop-db-1.moving-in.running.always.0`.
@@ -363,11 +367,14 @@ pub(super) fn retry<T>(deadline: Instant, mut attempt: impl FnMut() -> Result<T,
 }
 
 /// Removes a project's parked containers, which `docker compose up` would start on the stack's data. Their volumes
-/// stay, and the files outside of those go into an image.
-pub(super) fn remove_parked(project: &str) -> Result<(), Failure> {
+/// stay, and the files outside of those go into an image. `provided` has the targets of each service's configs and
+/// secrets.
+pub(super) fn remove_parked(project: &str, provided: &BTreeMap<String, Vec<String>>) -> Result<(), Failure> {
     let mut result = Ok(());
     for (container, _) in list_parked(project)? {
-        let removed = keep_own_files(&container).and_then(|()| container.call("remove", "DELETE", "", "").map(drop));
+        let provided = provided.get(container.label("service")).map(Vec::as_slice).unwrap_or_default();
+        let removed =
+            keep_own_files(&container, provided).and_then(|()| container.call("remove", "DELETE", "", "").map(drop));
         if let (Ok(()), Err(failure)) = (&result, removed) {
             let what = format!("{project} has moved in, but a stopped container is left: {}", failure.message());
             result = Err(Failure::new(Kind::Failed, what, "run this command again, and not `docker compose up`"));
@@ -376,8 +383,8 @@ pub(super) fn remove_parked(project: &str) -> Result<(), Failure> {
     result
 }
 
-fn keep_own_files(container: &Container) -> Result<(), Failure> {
-    if container.list_own_files()?.is_empty() {
+fn keep_own_files(container: &Container, provided: &[String]) -> Result<(), Failure> {
+    if container.list_own_files(provided)?.is_empty() {
         return Ok(());
     }
     let Container { id, name, .. } = container;
@@ -411,7 +418,17 @@ mod tests {
     fn own_files_exclude_folders_mounts_deletions_and_transient_files() {
         let changes = [("/app", 0), ("/app/db", 1), ("/app/old", 2), ("/data", 1), ("/tmp", 0), ("/tmp/pid", 1)];
         let changes = changes.map(|(path, kind)| json!({"Path": path, "Kind": kind}));
-        let mounts = [("/data".to_owned(), Mount { source: "rows".to_owned(), is_writable: true })].into();
-        assert_eq!(select_own_files(&json!(changes), &mounts), ["/app/db"]);
+        let container = json!({"Mounts": [{"Type": "volume", "Destination": "/data"}]});
+        assert_eq!(select_own_files(&json!(changes), &container, &[]), ["/app/db"]);
+    }
+
+    #[test]
+    fn own_files_exclude_tmpfs_and_configs() {
+        let changes = ["/app/db", "/etc/app.conf", "/long", "/short"].map(|path| json!({"Path": path, "Kind": 1}));
+        let container = json!({
+            "Mounts": [{"Type": "tmpfs", "Destination": "/long"}],
+            "HostConfig": {"Tmpfs": {"/short/": ""}},
+        });
+        assert_eq!(select_own_files(&json!(changes), &container, &["/etc/app.conf".to_owned()]), ["/app/db"]);
     }
 }

@@ -44,6 +44,11 @@ impl Plan {
         healthy.map(|(name, _)| format!("{}/{name}", self.stack))
     }
 
+    /// The paths of the configs and secrets, by service.
+    pub(super) fn list_provided_files(&self) -> BTreeMap<String, Vec<String>> {
+        self.project.services.iter().map(|(name, service)| (name.to_string(), list_file_targets(service))).collect()
+    }
+
     /// Reads the project, and refuses if its containers are not those that the file describes. Changes nothing.
     pub(super) fn new(client: &Client, stack: &str, all: Vec<Container>, args: &MoveIn) -> Result<Self, Failure> {
         let (source, mut project) = Source::read(stack, &all, args)?;
@@ -300,7 +305,7 @@ impl Plan {
                 if !container.state.is_running && !self.has_finished(name) && service.mode.cron().is_none() {
                     warnings.push(format!("{} has exited, and its service will run again", container.name));
                 }
-                warnings.extend(warn_of_own_files(container)?);
+                warnings.extend(warn_of_own_files(container, service)?);
             }
         }
         for image in self.images.iter().filter(|image| image.is_withheld()) {
@@ -344,9 +349,14 @@ fn list_needed(service: &Service) -> impl Iterator<Item = &ServiceName> {
     dependencies.chain(service.spec.workload.peers().map(|(peer, _)| peer))
 }
 
-fn warn_of_own_files(container: &Container) -> Result<Option<String>, Failure> {
+/// The paths of a service's configs and secrets.
+fn list_file_targets(service: &Service) -> Vec<String> {
+    service.spec.workload.files().map(|file| file.target.clone()).collect()
+}
+
+fn warn_of_own_files(container: &Container, service: &Service) -> Result<Option<String>, Failure> {
     let name = &container.name;
-    let files = container.list_own_files()?;
+    let files = container.list_own_files(&list_file_targets(service))?;
     Ok((!files.is_empty()).then(|| {
         let files = listed(files);
         format!("{name} has files outside its volumes, which only the image {KEPT_FILES}:{name} will keep: {files}")
