@@ -71,6 +71,10 @@ pub struct DeployOptions {
     /// The replicated services whose file states no number of replicas. Each keeps the number that it has.
     #[schemars(with = "BTreeSet<String>")]
     pub keep_replicas: BTreeSet<ServiceName>,
+    /// The jobs that get new containers if they have failed, and the deploy therefore runs them again.
+    #[schemars(with = "BTreeSet<String>")]
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub recreate_failed: BTreeSet<ServiceName>,
     /// Volumes, folders and files whose services may get other data instead, by their names in `GET /v1/volumes`.
     #[schemars(with = "BTreeSet<String>")]
     pub switch_data: BTreeSet<VolumeName>,

@@ -387,7 +387,8 @@ impl Node {
         warnings.extend(self.leases.warn_of_voters(self.snapshot(), services));
         warnings.extend(removals.into_iter().chain(idle));
         let stamp = self.snapshot().stamp(wall);
-        let services = &self.begin_jobs(stack, &self.rollout_editor().keep_restart_times(stack, services), stamp);
+        let timed = self.rollout_editor().keep_restart_times(stack, services, &options.recreate_failed, stamp);
+        let services = &self.begin_jobs(stack, &timed, stamp);
         let named = services.keys().map(|name| (name.clone(), stamp)).collect_map();
         let mut manifest = self.next_manifest(stack, stamp, named);
         let runs = one_off::list_extra_runs(&self.view, stack, services);

@@ -115,7 +115,8 @@ impl Node {
         let stamp = self.snapshot().stamp(wall);
         let mut manifest = self.snapshot().manifest(stack);
         let mut batch = self.record_origin(stack, options, false);
-        for (name, service) in self.begin_jobs(stack, &editor.keep_restart_times(stack, &services), stamp) {
+        let timed = editor.keep_restart_times(stack, &services, &options.recreate_failed, stamp);
+        for (name, service) in self.begin_jobs(stack, &timed, stamp) {
             let policy = policies.get(&name).copied().unwrap_or_default();
             let key = ServiceKey { stack: stack.clone(), service: name };
             batch.extend(editor.deploy_one(&key, codec::encode(&service), policy, stamp, &mut manifest));

@@ -150,18 +150,34 @@ impl RolloutEditor<'_> {
         choose_restart_time(stamp.wall().0.max(last.saturating_add(1)), spec.restarted_ms, recreates)
     }
 
-    /// Gives the services of a deploy their last restart times, so that an unchanged file restarts nothing.
+    /// Gives the services of a deploy their last restart times, so that an unchanged file restarts nothing. A failed
+    /// job in `recreate_failed` gets a time that replaces its containers.
     pub(crate) fn keep_restart_times(
         self,
         stack: &StackName,
         services: &BTreeMap<ServiceName, Service>,
+        recreate_failed: &BTreeSet<ServiceName>,
+        stamp: Hlc,
     ) -> BTreeMap<ServiceName, Service> {
         let mut services = services.clone();
         for (name, service) in &mut services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
             service.spec.restarted_ms = self.last_restart_time(&key);
+            let is_job = service.mode.job().is_some() && service.mode.cron().is_none();
+            if is_job && recreate_failed.contains(name) && self.has_failed_and_ended(&key) {
+                service.spec.restarted_ms = self.next_restart_time(&key, &service.spec, stamp, true);
+            }
         }
         services
+    }
+
+    /// True if a slot of a job has failed, and a new revision would interrupt no other slot.
+    fn has_failed_and_ended(self, job: &ServiceKey) -> bool {
+        let view = self.cluster.view;
+        let is_running = view
+            .of_service(job)
+            .any(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(node) && view.finish(&alloc.replica).is_none());
+        view.tally(job).failed > 0 && !is_running
     }
 
     /// When a service was last restarted, on disk or not.

@@ -1,11 +1,12 @@
 //! `dunlin compose up`: deploys some or all services of a project, and leaves the others alone.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use dunlin_api::{Ack, DeployServices, DeployServicesBody, ScaleBody, ScaleService, ServiceRow, WrittenBody};
 use dunlin_compose::Outline;
 use dunlin_core::query::ServiceState;
-use dunlin_gossip::model::RestartCondition;
+use dunlin_gossip::model::{RestartCondition, ServiceName};
 
 use super::stack::{
     Selection, Stack, WRITE_TIMEOUT, WRITE_TIMEOUT_MS, confirm, list_owners, no_such_service, short_name,
@@ -47,12 +48,13 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
             !row.is_cron() && if is_named { args.force_recreate } else { args.always_recreate_deps }
         };
         // The deploy starts stopped services and retries failed jobs. A later order would interrupt those runs.
-        let is_started_by_deploy = |row: &ServiceRow| {
-            row.stopped_replicas.is_some() || (row.is_job() && row.state() == Some(ServiceState::Failed))
-        };
+        let is_started_by_deploy = |row: &ServiceRow| row.stopped_replicas.is_some() || is_failed_job(row);
         let stopped = before.iter().filter(|row| must_recreate(row) && row.stopped_replicas.is_some());
         power::send_recreate(stack, power::keys_of(stopped))?;
-        let written = deploy(stack, selection, args.builds, &source)?;
+        // An order before the deploy would run the job as the old file has it, so the deploy replaces its container.
+        let failed = before.iter().filter(|row| must_recreate(row) && is_failed_job(row));
+        let failed = failed.filter_map(|row| ServiceName::new(short_name(row)).ok()).collect();
+        let written = deploy(stack, selection, args.builds, &source, failed)?;
         scale(stack, &pins)?;
         // The result of an earlier run must not pass for a new one.
         let is_asked_for = |row: &ServiceRow| {
@@ -87,6 +89,10 @@ pub(super) fn run(stack: &Stack<'_>, args: &Up) -> CommandResult {
         locations::print_urls(stack.client, &keys.iter().map(String::as_str).collect());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn is_failed_job(row: &ServiceRow) -> bool {
+    row.is_job() && row.state() == Some(ServiceState::Failed)
 }
 
 /// Parses a value of `--scale`.
@@ -150,7 +156,7 @@ pub(super) fn start_or_deploy(
 ) -> Result<WrittenBody, Failure> {
     selection.chosen.retain(|name| deployed.iter().all(|row| short_name(row) != name.as_str()));
     let resumed = power::resume(stack, deployed)?;
-    if selection.chosen.is_empty() { Ok(resumed) } else { deploy(stack, selection, flags, source) }
+    if selection.chosen.is_empty() { Ok(resumed) } else { deploy(stack, selection, flags, source, BTreeSet::new()) }
 }
 
 fn deploy(
@@ -158,11 +164,13 @@ fn deploy(
     mut selection: Selection,
     flags: BuildFlags,
     source: &StackSource,
+    recreate_failed: BTreeSet<ServiceName>,
 ) -> Result<WrittenBody, Failure> {
     let marks = Marks::find(stack.client, &stack.name)?;
     let pulled = marks.apply(&mut selection.project);
     let only = selection.chosen.clone();
     let mut body = DeployServicesBody { only, project: stack.prepare(selection, flags, source)? };
+    body.project.options.recreate_failed = recreate_failed;
     body.project.required_pulls.extend(pulled.iter().cloned());
     let written = stack.client.send(DeployServices, &body, WRITE_TIMEOUT)?;
     marks.clear(pulled.intersection(&body.only));

@@ -7,7 +7,8 @@ use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::Kind;
 
 use super::dependencies::db;
-use crate::contract::{Ack, DeployOptions, Power, Reply, Request};
+use super::failures::{container, with_engines};
+use crate::contract::{Ack, DeployOptions, Exit, Power, Reply, Request};
 use crate::query::{self, ServiceRow};
 use crate::tests::stories::cluster::{Cluster, key, service, stack};
 use crate::tests::stories::{refused, written};
@@ -197,4 +198,29 @@ fn service_without_its_dependency_starts_in_a_new_stack() {
     let mut cluster = Cluster::new(2);
     written(&deploy(&mut cluster, &[("app", after("db", StartCondition::Healthy))], keep_others()));
     cluster.until("it runs", 20, |cluster| cluster.is_up("app", 1));
+}
+
+#[test]
+fn deploy_recreates_a_job_only_once_it_has_failed_and_runs_it_once() {
+    let mut job = container();
+    job.mode = Mode::Job(Job { backoff_limit: 0, ..Job::default() });
+    job.spec.ports.clear();
+    job.spec.restart.condition = RestartCondition::None;
+    let mut cluster = with_engines(1);
+    let deploy_job = |cluster: &mut Cluster| {
+        let options = DeployOptions { recreate_failed: [key("migrate").service].into(), ..keep_others() };
+        written(&deploy(cluster, &[("migrate", job.clone())], options));
+        cluster.run(Duration::from_secs(30));
+        row(cluster, "migrate").revision
+    };
+    let first = deploy_job(&mut cluster);
+    assert_eq!(deploy_job(&mut cluster), first);
+    assert_eq!(cluster.hosts[0].starts.len(), 1);
+
+    let alloc = cluster.hosts[0].starts[0].alloc;
+    cluster.exit(0, alloc, Exit::Code(1));
+    cluster.run(Duration::from_secs(5));
+    assert_ne!(deploy_job(&mut cluster), first);
+    assert_eq!(cluster.hosts[0].starts.len(), 2);
+    assert!(cluster.hosts[0].starts[1].reuse.allocs.is_empty());
 }
