@@ -6,11 +6,13 @@
 use alloc::collections::BTreeMap;
 
 use dunlin_gossip::model::{
-    Allocation, Phase, ReplicaKey, RestartCondition, RevisionId, Service, ServiceKey, SharedPart, Slot, SlotResult,
+    Allocation, Mode, Phase, ReplicaKey, RestartCondition, RevisionId, Service, ServiceKey, SharedPart, Slot,
+    SlotResult,
 };
 use dunlin_routes::Declared;
 
 use super::View;
+use super::mounts::keeps_data;
 
 /// True if a service has ports or a route.
 pub(crate) fn declares_ports(service: &Service) -> bool {
@@ -46,10 +48,19 @@ impl View {
         (!self.has_volume_users(&replica.service)).then_some(end)
     }
 
-    /// The end of a claim's replica, if its service lends its volumes. The claim then gets a container that never runs.
+    /// The end of a claim's replica, if its service lends volumes that it need not fill again. The claim then gets a
+    /// container that never runs.
     pub(crate) fn find_end_of_lender(&self, alloc: &Allocation) -> Option<&SlotResult> {
         let end = self.find_recorded_end(&alloc.replica, alloc.revision)?;
-        self.has_volume_users(&alloc.replica.service).then_some(end)
+        (self.has_volume_users(&alloc.replica.service) && !self.starts_empty(&alloc.replica)).then_some(end)
+    }
+
+    /// True if a replica's volumes start empty on another node, and it writes to no data that lasts.
+    fn starts_empty(&self, replica: &ReplicaKey) -> bool {
+        let Some(current) = self.wanted(replica) else { return false };
+        let Service { mode, spec } = &*current.service;
+        let has_only_caches = !spec.caches.is_empty() && !self.has_implicit_data(&replica.service, spec);
+        (has_only_caches || !matches!(mode, Mode::Replicated(0 | 1))) && !keeps_data(replica, spec)
     }
 
     /// The ends of a service's replicas at the revision in force, in slot order.

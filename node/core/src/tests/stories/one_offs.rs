@@ -269,8 +269,8 @@ fn ended_task_runs_again_after_a_restart_a_start_an_update_or_a_removal() {
     assert_eq!(count_runs(&cluster), 5);
 }
 
-#[test]
-fn ended_source_of_volumes_keeps_its_container_and_does_not_run_where_its_user_moves() {
+/// Deploys `seed`, and `web`, which names it in `volumes_from`.
+fn start_with_user(seed: Service) -> Cluster {
     let mut user = container();
     user.mode = Mode::Replicated(1);
     let service = key("seed").service;
@@ -280,7 +280,28 @@ fn ended_source_of_volumes_keeps_its_container_and_does_not_run_where_its_user_m
     }
     user.spec.placing.affinities = vec![Affinity { stack: None, service, label: None, anti: false, weight: None }];
     let mut cluster = with_engines(3);
-    written(&cluster.deploy(0, &[("seed", task()), ("web", user)]));
+    written(&cluster.deploy(0, &[("seed", seed), ("web", user)]));
+    cluster
+}
+
+#[test]
+fn ended_source_of_a_cache_fills_it_again_where_its_user_moves() {
+    let mut seed = task();
+    seed.spec.caches = vec!["/".into()];
+    let mut cluster = start_with_user(seed);
+    let first = end_run(&mut cluster, Exit::Code(0));
+
+    order(&mut cluster, first, OrderEdit::Drain { deadline: None });
+    let second = end_run(&mut cluster, Exit::Code(0));
+    cluster.run(LONG);
+    assert_ne!(second, first);
+    assert_eq!(await_run(&mut cluster, "web"), second);
+    assert_eq!(count_runs(&cluster), 2);
+}
+
+#[test]
+fn ended_source_of_volumes_keeps_its_container_and_does_not_run_where_its_user_moves() {
+    let mut cluster = start_with_user(task());
     let first = end_run(&mut cluster, Exit::Code(0));
     for power in [Power::Off { grace: None }, Power::On] {
         let services = [key("web")].into();
