@@ -290,7 +290,8 @@ pub(crate) enum Command {
     /// Restart the replicas of a service, or run a job again
     ///
     /// Follows the service's `update_config`: by default one replica at a time, stopping after too many failures. A job
-    /// runs all of its slots again. Services whose `depends_on` entry has `restart: true` restart too.
+    /// runs all of its slots again. Services whose `depends_on` entry has `restart: true` restart too. A container
+    /// keeps its files, so it stops first even with `order: start-first`.
     ///
     /// If one of several services is rejected, none restarts. While a service's rollouts are paused, nothing restarts
     /// until they are resumed.
