@@ -103,8 +103,9 @@ pub(super) fn hand_over_data(
         )));
     }
 
-    for folder in names.iter().filter(|name| name.starts_with('/')) {
-        render::print_line(&format!("kept an old copy of {folder}"))?;
+    for name in &names {
+        let kind = if name.starts_with('/') { "" } else { "volume " };
+        render::print_line(&format!("kept an old copy of {kind}{name}"))?;
     }
     if let Err(failure) = wait_for_moved_services(client, &me.id, &before, Duration::from_secs(args.timeout.into())) {
         eprintln!("warning: {}", failure.message());
