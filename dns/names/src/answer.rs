@@ -13,7 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::rng::Rng;
 
 use crate::find::{Found, Order};
-use crate::instances::MAX_TARGETS;
+use crate::instances::{MAX_TARGETS, is_shown};
 use crate::name::{Fqdn, address_of_reverse};
 use crate::quick::SOA_MINIMUM;
 use crate::zone::{Host, Zone};
@@ -269,9 +269,12 @@ impl Zone {
 
     fn host(&self, name: &Fqdn, host: &Host, wanted: QueryType) -> Vec<Record> {
         let mut out = self.addresses(name, host, wanted);
-        if wanted == QueryType::Txt && !host.labels.is_empty() {
-            let texts = host.labels.iter().map(|(key, value)| alloc::format!("{key}={value}")).collect();
-            out.push(self.record(name, Data::Txt(texts)));
+        if wanted == QueryType::Txt {
+            let shown = host.labels.iter().filter(|(key, _)| is_shown(key));
+            let texts: Vec<String> = shown.map(|(key, value)| alloc::format!("{key}={value}")).collect();
+            if !texts.is_empty() {
+                out.push(self.record(name, Data::Txt(texts)));
+            }
         }
         out
     }

@@ -30,6 +30,11 @@ const ZONE: &str = "zone";
 /// An upper bound on records with targets in one message: 64 KiB, at 25 bytes or more per record.
 pub(crate) const MAX_TARGETS: usize = 2_622;
 
+/// True if TXT records show a label. Other labels often hold passwords, and DNS has no login.
+pub(crate) fn is_shown(key: &str) -> bool {
+    key.get(..4).is_some_and(|prefix| prefix.eq_ignore_ascii_case("dns-"))
+}
+
 /// Validates the value of a `dns-*` label that the zone would otherwise ignore silently. Returns a remedy if it is
 /// invalid. Code that accepts node or service labels calls this to reject them.
 #[must_use]
@@ -178,13 +183,13 @@ impl Zone {
         selection.instances.iter().map(record).collect()
     }
 
-    /// The strings of an instance's TXT record: its node, its ports and its labels.
+    /// The strings of an instance's TXT record: its node, its ports and its shown labels.
     fn describe_instance(&self, selection: &Selection<'_>, instance: &Instance) -> Vec<String> {
         let node = self.nodes.get(&instance.node).map(|host| alloc::format!("node={}", host.name));
         let port =
             |port: &PublishedPort| alloc::format!("port.{}={}/{}", port.name, port.outer, port.protocol.as_str());
         let labels = selection.service.about().labels.get(&instance.revision).into_iter().flatten();
-        let labels = labels.map(|(key, value)| alloc::format!("label.{key}={value}"));
+        let labels = labels.filter(|(key, _)| is_shown(key)).map(|(key, value)| alloc::format!("label.{key}={value}"));
         node.into_iter().chain(instance.ports.iter().map(port)).chain(labels).collect()
     }
 

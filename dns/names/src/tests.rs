@@ -44,7 +44,7 @@ fn zone() -> Zone {
             name: NodeName::new(&alloc::format!("N{n}")).unwrap(),
             address: Some(IpAddr::from([10, 0, 0, n])),
             second: None,
-            labels: BTreeMap::from([("zone".to_string(), "a".to_string())]),
+            labels: [("zone", "a"), ("dns-rack", "7")].map(|(key, value)| (key.into(), value.into())).into(),
         });
     }
     let instances = vec![instance(1, Some(8001)), instance(2, Some(8002))];
@@ -108,7 +108,7 @@ fn every_name_form_resolves() {
     check("shop.dunlin.internal", QueryType::A, &["NoData"]);
     check("nostack.dunlin.internal", QueryType::A, &["NoName"]);
     check("n1.node.dunlin.internal", QueryType::A, &["10.0.0.1"]);
-    check("n1.node.dunlin.internal", QueryType::Txt, &["zone=a"]);
+    check("n1.node.dunlin.internal", QueryType::Txt, &["dns-rack=7"]);
     check("n9.node.dunlin.internal", QueryType::A, &["NoName"]);
     check("node.dunlin.internal", QueryType::A, &["NoData"]);
     check("dunlin.internal", QueryType::Soa, &["ns.dunlin.internal."]);
@@ -990,7 +990,7 @@ fn names_select_instances_by_revision_labels() {
     check(&zone, "a.zone.web.shop", QueryType::A, &["NoName"]);
     check(&zone, "b.zone.web.shop", QueryType::A, &["10.0.0.3"]);
     check(&zone, "web.shop", QueryType::Txt, &["stack=shop,service=web,kind=global,instances=2"]);
-    let texts = "node=n3,port.http=8003/tcp,label.Canary=,label.dns-priority=4,label.version=2";
+    let texts = "node=n3,port.http=8003/tcp,label.dns-priority=4";
     check(&zone, "3.web.shop", QueryType::Txt, &[texts]);
     let Answer::Found { answers, .. } = ask(&zone, "web.shop.dunlin.internal", QueryType::Srv) else {
         panic!("no answer")

@@ -267,8 +267,6 @@ fn about(view: &View, service: &ServiceKey, current: &InForce) -> ServiceInfo {
         // DNS clients must not learn which images run.
         labels.remove(crate::images::WRITTEN_LABEL);
         labels.remove(crate::docker::EXPOSE_LABEL);
-        // A middleware's labels have hashes of passwords, and headers with tokens.
-        labels.retain(|name, _| !name.to_ascii_lowercase().starts_with("traefik.http.middlewares."));
         (revision, labels)
     });
     let labels = labels.filter(|(_, labels)| !labels.is_empty()).collect();
