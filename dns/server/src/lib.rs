@@ -19,6 +19,7 @@ mod network;
 mod public;
 mod recent;
 mod records;
+mod refusals;
 mod relay;
 mod reply;
 mod resolver;

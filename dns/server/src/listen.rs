@@ -27,6 +27,7 @@ use crate::limits::{Buckets, ConcurrencyLimit, StrangerBuckets, private_networks
 use crate::network::ServiceNetwork;
 use crate::public::PublicZone;
 use crate::recent::Recent;
+use crate::refusals::Refusals;
 use crate::relay::{MAX_PER_CLIENT, MAX_RELAYS};
 use crate::reply::Shared;
 use crate::resolver::{PORT, Upstream};
@@ -353,6 +354,14 @@ impl DnsServer {
         Ok(())
     }
 
+    /// The private clients whose queries the public zone has lately cost an answer, and still would.
+    #[must_use]
+    pub fn list_refused_clients(&self) -> Vec<IpAddr> {
+        let mut clients = self.shared.refusals.list(Instant::now());
+        clients.retain(|client| !self.shared.allows(*client));
+        clients
+    }
+
     /// The addresses at which the server answers for the public zone.
     #[must_use]
     pub fn public_listeners(&self) -> Vec<SocketAddr> {
@@ -504,6 +513,7 @@ pub(crate) fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
         pool_listener: config.pool_listener,
         negatives_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },
         allow: config.allow.iter().copied().chain(config.own.iter().copied().map(IpNet::from)).collect(),
+        refusals: Refusals::default(),
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
         forwarder: forwarding,
         clients: Clients::new(Arc::clone(&config.clients), config.seed.split("dns-clients"), Arc::clone(&tally)),

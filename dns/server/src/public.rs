@@ -10,6 +10,7 @@ use dunlin_names::{Fqdn, SOA_TIMERS};
 use hickory_proto::op::Query;
 use hickory_proto::rr::rdata::{A, AAAA, NS, SOA};
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
+use ipnet::IpNet;
 
 use crate::records;
 use crate::reply::{Client, Sections};
@@ -34,8 +35,9 @@ pub struct PublicZone {
     pub servers: Vec<Fqdn>,
     /// The local addresses at which the server answers for it.
     pub listeners: Vec<SocketAddr>,
-    /// Routers that may forward strangers' queries from their own address. An allowed network does not cover them.
-    pub untrusted_routers: Vec<IpAddr>,
+    /// The only parts of the allowed networks that stay allowed, because a router or a load balancer that masquerades
+    /// gives strangers a private address.
+    pub trusted: Vec<IpNet>,
 }
 
 impl PublicZone {

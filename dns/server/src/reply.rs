@@ -31,6 +31,7 @@ use crate::network::{Outcome, ServiceNetwork, TTL};
 use crate::public::PublicZone;
 use crate::recent::Recent;
 use crate::records;
+use crate::refusals::Refusals;
 use crate::resolver::RELAYED;
 use crate::tally::{Tally, add};
 
@@ -54,6 +55,8 @@ pub(crate) struct Shared {
     /// The address at which only containers of the service network ask.
     pub(crate) pool_listener: Option<IpAddr>,
     pub(crate) allow: Vec<IpNet>,
+    /// The clients in `allow` that count as strangers because of the public zone.
+    pub(crate) refusals: Refusals,
     pub(crate) cookies: Cookies,
     pub(crate) forwarder: OnceLock<Arc<Forwarder>>,
     pub(crate) clients: Clients,
@@ -76,14 +79,9 @@ pub(crate) struct Shared {
 impl Shared {
     /// True if the client is in an allowed network, is a cluster node, or is in the service network's pools.
     pub(crate) fn allows(&self, client: IpAddr) -> bool {
-        self.allow.iter().any(|network| network.contains(&client)) && !self.is_untrusted_router(client)
+        covers(&self.allow, client) && self.public.load().as_ref().is_none_or(|zone| covers(&zone.trusted, client))
             || self.zone.load().has_node_at(client)
             || self.network.load().as_ref().is_some_and(|network| network.contains(client))
-    }
-
-    /// True if a query from this address may be a stranger's that a router has masqueraded.
-    fn is_untrusted_router(&self, client: IpAddr) -> bool {
-        self.public.load().as_ref().is_some_and(|zone| zone.untrusted_routers.contains(&client))
     }
 
     /// True if the quick path may answer this client: it is allowed, and its answers do not depend on its address.
@@ -120,6 +118,10 @@ impl Shared {
     pub(crate) fn may_answer(&self, is_negative: bool, now: Instant) -> bool {
         self.negatives_from.get().is_some_and(|from| !is_negative || now >= *from)
     }
+}
+
+fn covers(networks: &[IpNet], address: IpAddr) -> bool {
+    networks.iter().any(|network| network.contains(&address))
 }
 
 /// The source of a message.
@@ -229,6 +231,10 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
     });
     let public_answer = public.map(|(zone, query)| zone.answer(query, rng));
     let is_public = public_answer.is_some();
+    // A LAN's client that asks for the public zone with recursion gets its answer, and is no resolver.
+    if !is_allowed && covers(&shared.allow, client.address) && !(is_public && request.metadata.recursion_desired) {
+        shared.refusals.record(client.address, is_public, Instant::now());
+    }
     let (edns, max_size, early) = edns(shared, &request, client, is_allowed || is_public);
     // Resolvers distrust a name server that offers recursion, and scanners report it as open.
     let offers_recursion = shared.offers_recursion() && !is_public && (is_allowed || zone.is_none());

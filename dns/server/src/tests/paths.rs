@@ -163,6 +163,7 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
         public: arc_swap::ArcSwapOption::empty(),
         negatives_from: Instant::now().into(),
         allow: private_networks(),
+        refusals: crate::refusals::Refusals::default(),
         cookies: Cookies::new(rng),
         forwarder: OnceLock::new(),
         clients: crate::clients::Clients::new(Arc::default(), Seed(1), Arc::default()),

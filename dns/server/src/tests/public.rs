@@ -29,7 +29,7 @@ fn zone(entries: u8, listener: SocketAddr) -> PublicZone {
         addresses: (1..=entries).map(|n| IpAddr::from([198, 51, 100, n])).collect(),
         servers: vec![Fqdn::parse("ns-198-51-100-1.example.com")],
         listeners: vec![listener],
-        untrusted_routers: Vec::new(),
+        trusted: vec![listener.ip().into()],
     }
 }
 
@@ -115,19 +115,31 @@ async fn lookup_reads_addresses_and_name_servers() {
 }
 
 #[tokio::test]
-async fn untrusted_router_gets_only_the_zone_at_an_address_that_serves_the_cluster() {
+async fn private_client_gets_only_the_zone_unless_it_is_trusted() {
     let (mut server, at) = server().await;
-    let router = UdpSocket::bind("127.0.0.3:0").await.unwrap();
-    let untrusted_routers = vec![router.local_addr().unwrap().ip()];
-    server.set_public_zone(Some(PublicZone { untrusted_routers, ..zone(3, at) })).unwrap();
+    let laptop = UdpSocket::bind("127.0.0.3:0").await.unwrap();
+    server.set_public_zone(Some(zone(3, at))).unwrap();
 
     let internal = Query::of(WEB, A);
-    assert_eq!(exchange(&router, at, &Query::of(ZONE, A).bytes()).await.shape(), (0, [3, 0, 0]));
-    assert_eq!(exchange(&router, at, &internal.bytes()).await.code(), REFUSED);
+    assert_eq!(exchange(&laptop, at, &Query::of(ZONE, A).flags(RD).bytes()).await.shape(), (0, [3, 0, 0]));
+    assert_eq!(exchange(&laptop, at, &internal.bytes()).await.code(), REFUSED);
     assert_eq!(udp(at, &internal).await.shape(), (0, [2, 0, 0]));
+    assert_eq!(server.list_refused_clients(), [laptop.local_addr().unwrap().ip()]);
 
     server.set_public_zone(None).unwrap();
-    assert_eq!(exchange(&router, at, &internal.bytes()).await.shape(), (0, [2, 0, 0]));
+    assert_eq!(exchange(&laptop, at, &internal.bytes()).await.shape(), (0, [2, 0, 0]));
+    assert!(server.list_refused_clients().is_empty());
+}
+
+#[tokio::test]
+async fn load_balancer_that_brings_resolvers_is_not_listed_as_refused() {
+    let (mut server, at) = server().await;
+    let balancer = UdpSocket::bind("127.0.0.3:0").await.unwrap();
+    server.set_public_zone(Some(zone(3, at))).unwrap();
+
+    assert_eq!(exchange(&balancer, at, &Query::of(ZONE, A).bytes()).await.shape(), (0, [3, 0, 0]));
+    assert_eq!(exchange(&balancer, at, &Query::of("example.org", A).flags(RD).bytes()).await.code(), REFUSED);
+    assert!(server.list_refused_clients().is_empty());
 }
 
 /// The test calls a worker directly, because loopback clients are never limited.

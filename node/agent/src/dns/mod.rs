@@ -54,6 +54,8 @@ pub(crate) struct NameServer {
     cluster: String,
     /// The networks of `--dns-allow`.
     pub(crate) allowed: Vec<ipnet::IpNet>,
+    /// The host's addresses on the bridges of its containers: in the engine's own network, and in the service network.
+    pub(crate) bridge_addresses: Vec<IpAddr>,
     /// The upstream resolvers that the operator configured.
     forward: Vec<Upstream>,
     /// The host's resolvers as last read. Set only if the server forwards zones without a configured upstream to them.
@@ -121,6 +123,7 @@ impl NameServer {
             domain,
             cluster,
             allowed: settings.dns_allow.clone(),
+            bridge_addresses: Vec::new(),
             forward,
             follows: None,
             daemon: None,
@@ -209,6 +212,9 @@ impl NameServer {
     /// Listens on the bridge address, once that is known. If that fails, containers use their engine's resolver.
     pub(crate) fn serve_containers(&mut self, bridge: Option<IpAddr>) {
         self.follow_engine();
+        if let Some(ip) = bridge {
+            self.add_bridge_address(ip);
+        }
         let (WorkloadDns::Auto, Some(ip)) = (self.workloads, bridge) else { return };
         // Try only once: a port that another program holds is unlikely to become free.
         self.workloads = WorkloadDns::At(ip);
@@ -236,8 +242,15 @@ impl NameServer {
         }
     }
 
+    fn add_bridge_address(&mut self, ip: IpAddr) {
+        if !self.bridge_addresses.contains(&ip) {
+            self.bridge_addresses.push(ip);
+        }
+    }
+
     /// True if the server listens on port 53 of this pool address, which the host may not have yet.
     fn listen_in_pool(&mut self, ip: IpAddr) -> bool {
+        self.add_bridge_address(ip);
         let at = SocketAddr::new(ip, PORT);
         if !covers(self.server.addresses(), at)
             && let Err(error) = self.server.listen_early(at)
@@ -306,6 +319,11 @@ impl NameServer {
     /// The addresses at whose port 53 the server answers for the public zone.
     pub(crate) fn public_listeners(&self) -> Vec<IpAddr> {
         self.server.public_listeners().iter().map(SocketAddr::ip).collect()
+    }
+
+    /// The private clients that have lately got no answer because of the public zone.
+    pub(crate) fn list_refused_clients(&self) -> Vec<IpAddr> {
+        self.server.list_refused_clients()
     }
 
     /// Remembers a change until it is published.

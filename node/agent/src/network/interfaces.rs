@@ -6,6 +6,7 @@ use std::path::Path;
 
 use dunlin_drivers::{NameTag, Publisher};
 use dunlin_gossip::model::{HostAddresses, InterfaceAddress};
+use ipnet::IpNet;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
@@ -47,7 +48,7 @@ impl Interfaces {
             let has_arp = !entry.flags.contains(InterfaceFlags::IFF_NOARP);
             interfaces.addresses.push(InterfaceAddress {
                 address,
-                prefix_len: ipnet::ip_mask_to_prefix(mask).unwrap_or_else(|_| ipnet::IpNet::from(address).prefix_len()),
+                prefix_len: ipnet::ip_mask_to_prefix(mask).unwrap_or_else(|_| IpNet::from(address).prefix_len()),
                 is_published: publisher.is_published(address),
                 hardware: hardware.get(name).copied().flatten().filter(|_| has_arp),
                 is_wireless: Path::new("/sys/class/net").join(name).join("wireless").exists(),
@@ -61,13 +62,23 @@ impl Interfaces {
     }
 }
 
+/// Lists each address of the host with its prefix, and the name of its interface.
+pub(crate) fn list_subnets() -> Vec<(String, IpNet)> {
+    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let subnets = entries.filter_map(|entry| {
+        let subnet = IpNet::with_netmask(ip_of(entry.address?)?, ip_of(entry.netmask?)?).ok()?;
+        Some((entry.interface_name, subnet))
+    });
+    subnets.collect()
+}
+
 fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
     let ipv4 = address.as_sockaddr_in().map(|ipv4| IpAddr::V4(ipv4.ip()));
     ipv4.or_else(|| address.as_sockaddr_in6().map(|ipv6| ipv6.ip().into()))
 }
 
 /// True for the names that Docker gives its bridges. `br-lan` and `br-ex` are the LAN's.
-fn is_engine_bridge(name: &str) -> bool {
+pub(crate) fn is_engine_bridge(name: &str) -> bool {
     let is_network_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     matches!(name, "docker0" | "docker_gwbridge") || name.strip_prefix("br-").is_some_and(is_network_id)
 }

@@ -11,7 +11,7 @@ pub(crate) mod dockerd;
 mod engine_watch;
 mod floating;
 mod footprint;
-mod interfaces;
+pub(crate) mod interfaces;
 mod listeners;
 mod locations;
 mod pace;

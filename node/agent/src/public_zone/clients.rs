@@ -1,45 +1,52 @@
-//! Finds the routers whose DNS queries count as strangers' while this node serves the public zone.
+//! Finds the private networks that keep internal names and recursion while this node serves the public zone.
 //!
-//! A router that masquerades a forwarded port gives every query from the internet its own private address.
+//! A router or a load balancer that masquerades gives every query from the internet its own private address.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use dunlin_gossip::time::Instant;
 use ipnet::IpNet;
 
-/// How often the host's routes are read.
+use crate::network::interfaces::{is_engine_bridge, list_subnets};
+
+/// How often the host's interfaces are read.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
-/// The untrusted routers as last read.
+/// The networks of this host and its containers, as last read.
 #[derive(Debug)]
-pub(super) struct Routers {
-    untrusted: Vec<IpAddr>,
+pub(super) struct LocalNetworks {
+    networks: Vec<IpNet>,
+    /// The addresses at which containers asked then.
+    listeners: Vec<IpAddr>,
     read_at: Instant,
 }
 
-impl Routers {
+impl LocalNetworks {
     pub(super) const fn new() -> Self {
-        Self { untrusted: Vec::new(), read_at: Instant::ZERO }
+        Self { networks: Vec::new(), listeners: Vec::new(), read_at: Instant::ZERO }
     }
 
-    /// Lists the host's gateways outside `allowed`, the networks of `--dns-allow`.
-    pub(super) fn list_untrusted(&mut self, allowed: &[IpNet], now: Instant) -> Vec<IpAddr> {
-        if self.read_at <= now {
+    /// Lists the networks. `listeners` are the host's addresses on the bridges of dunlin's containers.
+    pub(super) fn list(&mut self, listeners: &[IpAddr], now: Instant) -> &[IpNet] {
+        if self.read_at <= now || self.listeners != listeners {
             self.read_at = now + READ_EVERY;
-            match dunlin_tunnel::list_gateways() {
-                Ok(gateways) => self.untrusted = select_untrusted(&gateways, &dunlin_host::addresses(), allowed),
-                Err(error) => tracing::warn!(%error, "cannot list the host's routers; DNS may trust a new one"),
-            }
+            self.listeners = listeners.to_vec();
+            self.networks = select_local(&list_subnets(), listeners);
         }
-        self.untrusted.clone()
+        &self.networks
     }
 }
 
-/// A route may name one of the host's `own` addresses as its gateway.
-fn select_untrusted(gateways: &BTreeSet<IpAddr>, own: &BTreeSet<IpAddr>, allowed: &[IpNet]) -> Vec<IpAddr> {
-    gateways.difference(own).copied().filter(|it| !allowed.iter().any(|network| network.contains(it))).collect()
+/// Keeps the subnets of loopback and of containers, and only the host's own address of any other.
+fn select_local(subnets: &[(String, IpNet)], listeners: &[IpAddr]) -> Vec<IpNet> {
+    let select = |(name, subnet): &(String, IpNet)| {
+        let own = subnet.addr();
+        let is_inner = own.is_loopback() || listeners.contains(&own) || is_engine_bridge(name);
+        // Every interface has the same link-local subnet.
+        if is_inner && !dunlin_host::is_link_local(own) { *subnet } else { own.into() }
+    };
+    subnets.iter().map(select).collect()
 }
 
 #[cfg(test)]
@@ -47,9 +54,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gateway_is_untrusted_unless_it_is_allowed_or_this_host() {
-        let [router, allowed, own] = [1, 2, 3].map(|n: u8| IpAddr::from([10, 0, 0, n]));
-        let gateways = BTreeSet::from([router, allowed, own]);
-        assert_eq!(select_untrusted(&gateways, &BTreeSet::from([own]), &[allowed.into()]), [router]);
+    fn containers_are_local_and_the_lan_is_not() {
+        let subnets = [
+            ("lo", "127.0.0.1/8"),
+            ("eth0", "10.0.0.5/24"),
+            ("docker0", "172.17.0.1/16"),
+            ("docker0", "fe80::1/64"),
+            ("podman0", "10.88.0.1/16"),
+        ];
+        let subnets = subnets.map(|(name, subnet)| (name.to_owned(), subnet.parse().unwrap()));
+        let local = select_local(&subnets, &[IpAddr::from([10, 88, 0, 1])]);
+        let local: Vec<String> = local.iter().map(IpNet::to_string).collect();
+        assert_eq!(local, ["127.0.0.1/8", "10.0.0.5/32", "172.17.0.1/16", "fe80::1/128", "10.88.0.1/16"]);
     }
 }

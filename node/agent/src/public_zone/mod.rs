@@ -1,12 +1,13 @@
 //! Carries out the core's decisions about public names: the DNS server's zone, its port in other firewalls, and the
 //! hook.
 
+mod clients;
 mod hook;
-mod routers;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use clients::LocalNetworks;
 use dunlin_core::public_zone::{healthy_addresses, hook_runner, listen_addresses, name_servers};
 use dunlin_core::text::node_name;
 use dunlin_core::view::View;
@@ -17,7 +18,6 @@ use dunlin_gossip::model::FaultKind;
 use dunlin_gossip::time::Instant;
 use dunlin_names::Fqdn;
 use hook::{HookTask, HookThread};
-use routers::Routers;
 
 use crate::run::Agent;
 
@@ -30,13 +30,13 @@ pub(crate) struct ZoneKeeper {
     /// When the next update is due. `None` while no name is registered.
     update_at: Option<Instant>,
     hook: Option<HookThread>,
-    routers: Routers,
+    local: LocalNetworks,
 }
 
 impl ZoneKeeper {
     /// The first update is due at once, because it clears the faults of the previous agent.
     pub(crate) const fn new() -> Self {
-        Self { update_at: Some(Instant::ZERO), hook: None, routers: Routers::new() }
+        Self { update_at: Some(Instant::ZERO), hook: None, local: LocalNetworks::new() }
     }
 
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
@@ -74,7 +74,8 @@ impl Agent {
         let faults = self.drivers.faults();
         let mut zone = build_zone(view);
         if let Some(zone) = &mut zone {
-            zone.untrusted_routers = self.zone_keeper.routers.list_untrusted(&self.names.allowed, now);
+            let local = self.zone_keeper.local.list(&self.names.bridge_addresses, now);
+            zone.trusted = [local, &self.names.allowed].concat();
         }
         let lacks_address = zone.as_ref().is_some_and(|zone| zone.listeners.is_empty());
         let error = match self.names.set_public_zone(zone) {
@@ -84,6 +85,7 @@ impl Agent {
             Err(error) => Some(error.to_string()),
         };
         faults.record(FaultKind::ZONE_UNSERVED, "", error);
+        faults.record(FaultKind::DNS_FAILED, "its LAN", describe_refused(&self.names.list_refused_clients()));
         // An address at which another program has the port stays closed, because that may be an open resolver.
         self.network.set_public_dns(self.names.public_listeners());
 
@@ -91,6 +93,16 @@ impl Agent {
         let task = if self.node.has_come_up() { build_task(view) } else { None };
         self.zone_keeper.update_hook(task, faults);
     }
+}
+
+/// The detail of the fault for private clients that the zone has locked out, if there are any.
+fn describe_refused(clients: &[IpAddr]) -> Option<String> {
+    let (first, others) = clients.split_first()?;
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Some(format!(
+        "it serves the public zone, so it refuses {first}{more}; give the agent --dns-allow with your own machines, \
+         but no router or load balancer"
+    ))
 }
 
 /// The zone that this node answers for. `None` unless one is delegated and this node is an entry.
@@ -104,7 +116,7 @@ fn build_zone(view: &View) -> Option<PublicZone> {
         addresses: healthy_addresses(view),
         servers: name_servers(view, &zone.name).iter().map(|server| Fqdn::parse(&server.name)).collect(),
         listeners: listen_addresses(view).into_iter().map(|ip| SocketAddr::new(ip, PORT)).collect(),
-        untrusted_routers: Vec::new(),
+        trusted: Vec::new(),
     })
 }
 

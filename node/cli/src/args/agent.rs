@@ -65,7 +65,8 @@ pub(crate) struct Agent {
     pub(crate) dns: Vec<SocketAddr>,
     /// Allow DNS queries from this network (repeatable)
     ///
-    /// Private networks, this host and the cluster's nodes are always allowed. Other clients get REFUSED.
+    /// This host, its containers and the cluster's nodes are always allowed. So are private networks, unless the node
+    /// serves the public zone. Other clients get REFUSED.
     #[arg(long, value_name = "CIDR")]
     pub(crate) dns_allow: Vec<String>,
     /// Limit the UDP queries per second from one DNS client, 0 for no limit [default: 5000]

@@ -97,7 +97,7 @@ coded_enum! {
         "duplicate-node" => DuplicateNode,
         /// A registry rejects the cluster's login, so nodes cannot pull its private images.
         "login-rejected" => LoginRejected,
-        /// A node cannot serve DNS to its containers, a resolver sends its queries back, or the pool hides one.
+        /// A node cannot serve DNS to its containers or its LAN, a resolver sends its queries back, or the pool hides one.
         "dns-failed" => DnsFailed,
         /// Access is on, and a node does not serve the API over TLS.
         "api-closed" => ApiClosed,

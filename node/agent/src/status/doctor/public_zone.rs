@@ -278,7 +278,7 @@ mod tests {
             addresses: Vec::new(),
             servers: all.iter().map(|name| Fqdn::parse(name)).collect(),
             listeners: vec![at],
-            untrusted_routers: Vec::new(),
+            trusted: Vec::new(),
         };
         server.set_public_zone(Some(zone)).unwrap();
 
