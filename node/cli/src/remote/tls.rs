@@ -3,8 +3,9 @@
 //! A command stays with one node as long as that answers, because an upload and its deploy must reach the same store.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use dunlin_api::{Client, GetIdentity, Password, Transport};
@@ -39,8 +40,10 @@ pub(crate) struct Nodes {
 #[derive(Clone, Debug)]
 struct Node {
     address: ApiAddress,
+    /// Where the first connection has arrived. Later ones go there too, because a name may lead to several nodes.
+    peer: Arc<OnceLock<SocketAddr>>,
     token: Password,
-    config: std::sync::Arc<rustls::ClientConfig>,
+    config: Arc<rustls::ClientConfig>,
     runtime: Handle,
 }
 
@@ -55,6 +58,7 @@ impl Nodes {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
         let to_node = |address: &ApiAddress| Node {
             address: address.clone(),
+            peer: Arc::default(),
             token: login.token.clone(),
             config: config.clone(),
             runtime: runtime.handle().clone(),
@@ -94,7 +98,9 @@ impl Nodes {
 /// Returns the first node that accepts the login. One that is cut off from the others counts only if no other answers.
 fn choose(all: &[Node]) -> Result<Node, Failure> {
     let (sender, answers) = mpsc::channel();
-    let started = all.iter().cloned().map(move |node| {
+    let started = all.iter().cloned().map(move |mut node| {
+        // The list stays as it is, so that the next choice looks its names up again.
+        node.peer = Arc::new(OnceLock::clone(&node.peer));
         let sender = sender.clone();
         spawn_without_signals(move || {
             let _is_late = sender.send(Client::new(node.clone()).get(GetIdentity).map(|me| (node, me.cut_off)));
@@ -149,11 +155,16 @@ impl Transport for Node {
 
 impl Node {
     async fn dial(&self) -> io::Result<UnixStream> {
-        let stream = TcpStream::connect((self.address.host.as_str(), self.address.port)).await?;
+        let stream = match self.peer.get() {
+            Some(peer) => TcpStream::connect(peer).await?,
+            None => TcpStream::connect((self.address.host.as_str(), self.address.port)).await?,
+        };
+        let peer = stream.peer_addr()?;
+        self.peer.get_or_init(|| peer);
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
         // A client that sends no name gets the pinned certificate.
-        let unnamed = stream.peer_addr()?.ip().into();
+        let unnamed = peer.ip().into();
         let remote = TlsConnector::from(self.config.clone()).connect(unnamed, stream).await?;
         let (own, local) = UnixStream::pair()?;
         local.set_nonblocking(true)?;
