@@ -90,7 +90,12 @@ fn locate_api(node: &Node) -> Option<ApiLocation> {
     let settings = view.http().open_access()?;
     let mut nodes: Vec<_> = view.nodes().iter().filter_map(|(id, it)| Some((*id, it.header.as_ref()?))).collect();
     nodes.sort_by_key(|(id, header)| (*id != view.me(), !view.is_up(*id), &header.name));
-    let of_nodes = nodes.into_iter().filter_map(|(_, header)| Some(header.addresses.first()?.ip())).take(MAX_ADDRESSES);
+    let of_nodes = nodes.into_iter().take(MAX_ADDRESSES).flat_map(|(id, header)| {
+        let own = header.addresses.first().map(SocketAddr::ip);
+        // Behind a cloud's NAT, the internet reaches a node at an address that it does not advertise.
+        let outside = view.sites().entries().get(&id).copied().filter(|outside| Some(*outside) != own);
+        outside.into_iter().chain(own)
+    });
     let floating = query::addresses(node).into_iter().find_map(|row| row.address.parse().ok());
     let by_number = floating.into_iter().chain(of_nodes).map(|ip| SocketAddr::new(ip, settings.port).to_string());
     let addresses = settings.name.iter().map(|name| format!("{name}:{}", settings.port)).chain(by_number).collect();

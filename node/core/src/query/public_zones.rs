@@ -98,11 +98,11 @@ fn build_row(view: &View, zone: &PublicZone) -> PublicZoneRow {
     }
 }
 
-/// The records that point the routes' public names at `zone`. A name needs none if the cluster keeps it itself.
+/// The records that point the public names of the routes and of the page at `zone`. A name needs none if the cluster
+/// keeps it itself.
 fn list_aliases(view: &View, zone: &PublicZone) -> Vec<ZoneRecordRow> {
     let mut names = BTreeSet::new();
-    for route in routes::resolve(view) {
-        let host = &route.route.host;
+    for host in routes::resolve(view).into_iter().map(|route| route.route.host).chain(view.http().page_name()) {
         let is_kept = view.delegated_zone().is_some_and(|it| host.is_within(&it.name))
             || view.zone_with_hook().is_some_and(|it| host.as_str() == it.name);
         if host.is_public() && !is_kept {

@@ -2,11 +2,13 @@
 
 use std::net::IpAddr;
 
-use dunlin_gossip::model::{Exposure, FaultKind, NodeIngress};
+use dunlin_gossip::model::{AccessSettings, Exposure, FaultKind, NodeIngress, Sealed};
 
 use super::*;
+use crate::contract::SealedEdit;
+use crate::contract::edits::AccessEdit;
 use crate::public_zone::{healthy_addresses, healthy_entries, hook_runner, name_servers};
-use crate::query::{self, PublicZoneRow};
+use crate::query::{self, PublicZoneRow, ZoneRecordRow};
 use crate::tests::stories::cluster::Host;
 use crate::view::View;
 
@@ -120,4 +122,20 @@ fn failing_hook_is_a_problem_and_the_state_of_its_name() {
     cluster.until("the row shows it", 10, |it| rows(it)[0].state == "zone-hook-failed");
     let problems = query::problems(cluster.hosts[0].node.as_ref().expect("it runs"), cluster.wall());
     assert!(problems.iter().any(|row| row.reason == "zone-hook-failed"));
+}
+
+#[test]
+fn name_of_the_page_has_a_record_that_points_at_the_zone() {
+    let mut cluster = cluster_with(|_, _| {});
+    written(&add(&mut cluster, ZONE, None));
+    let settings = AccessSettings {
+        since: cluster.wall(),
+        is_on: true,
+        port: crate::access::DEFAULT_PORT,
+        name: Some("dunlin.example.com".to_owned()),
+        certificate: String::new(),
+        key: Sealed { authority: 1, bytes: Vec::new() },
+    };
+    written(&submit(&mut cluster, Request::Sealed(SealedEdit::Access(Box::new(AccessEdit::Configure(settings))))));
+    assert!(rows(&cluster)[0].records.contains(&ZoneRecordRow::new("dunlin.example.com", "CNAME", ZONE)));
 }
