@@ -38,7 +38,7 @@ fn fail2ban_with_the_manuals_jail_bans_a_client_on_each_path_and_ufws_policy_clo
     site.form_cluster();
     unpack(&site, host, "fail2ban ufw");
     host.sh("cp /usr/share/ufw/iptables/*.rules /usr/share/ufw/ufw.conf /etc/ufw; ufw logging off; ufw --force enable");
-    let routes = "[wiki.internal, {host: closed.internal, allow: [192.0.2.0/24]}]";
+    let routes = "[wiki.internal, {host: closed.internal, basic_auth: ['ada:{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=']}]";
     let far = server("far", "h2", &format!("ports: ['8080:80'], x-dunlin: {{http: {routes}}}"));
     let bound = server("bound", "h1", "ports: [{published: 8081, target: 80, mode: host}]");
     host.deploy("shop", &format!("services:\n{far}{bound}"));
@@ -62,7 +62,8 @@ fn fail2ban_with_the_manuals_jail_bans_a_client_on_each_path_and_ufws_policy_clo
         host.write("/etc/fail2ban/jail.d/zz.local", settings);
         host.sh("mkdir -p /run/fail2ban; fail2ban-client start");
         for at in [&addresses[0], &addresses[2]] {
-            let knock = format!("curl -sk -m 2 --connect-to '::{at}:' 'https://closed.internal/[1-5]' || echo banned");
+            let knock =
+                format!("curl -sk -m 2 -u ada:x --connect-to '::{at}:' 'https://closed.internal/[1-5]' || echo banned");
             wait_for(&site.laptop, &knock, "banned");
         }
         expect_answers(&site, &routes, false);

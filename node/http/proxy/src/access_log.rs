@@ -50,7 +50,8 @@ pub struct Line {
     pub service: String,
     /// The address of the replica that answered; empty if the proxy did.
     pub replica: String,
-    /// Why the proxy has answered with 502: `no-connection`, `no-answer` or `no-login-server`; otherwise empty.
+    /// Why the proxy has answered with 502: `no-connection`, `no-answer` or `no-login-server`. It is `no-password` for
+    /// a 401 that asks for a password which the client has not tried, and otherwise empty.
     pub fault: String,
 }
 

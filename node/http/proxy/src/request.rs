@@ -5,7 +5,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dunlin_routes::{AddressRange, Choice, Scheme, choose};
 use hyper::body::Incoming;
-use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SET_COOKIE, UPGRADE};
+use hyper::header::{
+    AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SET_COOKIE, UPGRADE,
+    WWW_AUTHENTICATE,
+};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Version};
 
 use crate::body::{Content, Exchange, RequestBody, ResponseBody};
@@ -72,6 +75,7 @@ pub(crate) fn handle(
     request: Request<Incoming>,
 ) -> std::pin::Pin<Box<impl Future<Output = Result<Response<ResponseBody>, !>>>> {
     let version = request.version();
+    let has_password = request.headers().contains_key(AUTHORIZATION);
     let mut request = request.map(|body| RequestBody::new(body, version == Version::HTTP_2));
     let begun = Exchange::begin(proxy, client, request.method()).map(|mut exchange| {
         let routed = route(&mut exchange, &mut request);
@@ -86,6 +90,9 @@ pub(crate) fn handle(
             Ok((site, visitor)) => serve(&mut exchange, &site, &visitor, request).await,
             Err(answer) => *answer,
         };
+        exchange.is_challenge = !has_password
+            && answer.status() == StatusCode::UNAUTHORIZED
+            && answer.headers().contains_key(WWW_AUTHENTICATE);
         Ok(finish(answer, exchange, version))
     })
 }

@@ -132,6 +132,17 @@ fn request_is_counted_and_logged_without_its_query() {
 }
 
 #[test]
+fn log_tells_a_missing_password_from_a_wrong_one() {
+    let proxy = Fixture::with_options(json!({"basic_auth": ["ada:{SHA}zNktil/Z2OZYj1TuhevHHchq4k8="]}));
+    proxy.get("/missing", "");
+    proxy.get("/wrong", "Authorization: Basic YWRhOng=\n");
+    let read = || access_log::read(proxy.folder.path(), 0, 10, |_| true);
+    wait_until("both lines", || read().len() == 2);
+    let lines: Vec<String> = read().iter().map(|it| format!("{} {} {}", it.status, it.path, it.fault)).collect();
+    assert_eq!(lines, ["401 /missing no-password", "401 /wrong "]);
+}
+
+#[test]
 fn request_that_a_replica_drops_does_not_take_it_out_of_turn() {
     let (address, mut accept) = listen();
     let proxy = Fixture::start(vec![entry(json!({}), &[echo(), address])]);
