@@ -29,7 +29,7 @@ fn zone(entries: u8, listener: SocketAddr) -> PublicZone {
         addresses: (1..=entries).map(|n| IpAddr::from([198, 51, 100, n])).collect(),
         servers: vec![Fqdn::parse("ns-198-51-100-1.example.com")],
         listeners: vec![listener],
-        trusted: vec![listener.ip().into()],
+        trusted: vec!["127.0.0.1/32".parse().unwrap(), "10.0.0.9/32".parse().unwrap()],
     }
 }
 

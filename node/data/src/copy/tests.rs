@@ -48,6 +48,7 @@ impl Shadow {
             is_gap = matches!(command, Command::Gap);
             match command {
                 Command::Select(_) | Command::List { .. } | Command::Commit(_) => {}
+                Command::Describe { .. } | Command::Parents(_) => {}
                 Command::Gap | Command::TailObstacle(_) | Command::FreezeCause(_) | Command::Clock(_) => {}
                 change => self.applier.apply(&self.staging, change, &payload).unwrap(),
             }

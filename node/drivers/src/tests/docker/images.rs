@@ -18,7 +18,6 @@ fn words(list: &[&str]) -> Option<Vec<String>> {
 async fn entrypoint_and_command_follow_docker_semantics() {
     let changes = ["ENTRYPOINT [\"/bin/echo\", \"entry\"]", "CMD [\"cmd\"]", "WORKDIR /bin", "ENV GREETING=image"];
     let Some(image) = image("entrypoint_and_command_follow_docker_semantics", &changes) else { return };
-    let mut host = Host::new().await;
     let cases = [
         (None, None, "entry cmd\n"),
         (None, words(&["mine"]), "entry mine\n"),
@@ -29,15 +28,16 @@ async fn entrypoint_and_command_follow_docker_semantics() {
         (words(&[]), words(&["/bin/echo", "bare"]), "bare\n"),
         (words(&[]), words(&["/bin/sh", "-c", "pwd; echo $GREETING"]), "/bin\nhello\n"),
     ];
-    for (attempt, (entrypoint, command, output)) in (1..).zip(cases) {
-        let mut spec = host.spec(attempt, &image.name, "");
+    for (entrypoint, command, output) in cases {
+        // All runs of one allocation share their revision, and so their container.
+        let mut host = Host::new().await;
+        let mut spec = host.spec(1, &image.name, "");
         let name = image.name.clone();
         spec.workload =
             Workload::Docker(Image { image: name, entrypoint, command, working_dir: None, options: Vec::new() });
         host.run(spec).await;
-        assert_eq!(host.exit(attempt).await, Exit::Code(0));
-        let log = host.log(None).await;
-        assert!(log.ends_with(output), "case {attempt}: {log:?}");
+        assert_eq!(host.exit(1).await, Exit::Code(0));
+        assert_eq!(host.log(None).await, output);
     }
 }
 
