@@ -33,7 +33,9 @@ impl OwnAllocation {
     /// True if the end of the current run is final although it is a failure: a task has ended by itself.
     pub(super) fn is_final_crash(&self, view: &View, exit: Exit) -> bool {
         let Some(service) = self.service.as_ref().filter(|it| it.spec.restarts_only_server) else { return false };
-        let is_own_end = exit != Exit::Lost && !self.stop.is_interrupted();
+        // The guard of a lease kills without the agent.
+        let may_be_fenced = exit.is_kill() && self.is_leased();
+        let is_own_end = exit != Exit::Lost && !self.stop.is_interrupted() && !may_be_fenced;
         is_own_end && !exit.is_success() && !view.is_server(&self.record, service)
     }
 

@@ -1,7 +1,8 @@
 //! Containers without a restart policy: a task that ends by itself stays ended, and a server restarts after a crash.
 
 use dunlin_gossip::model::{
-    Affinity, ContainerOption, Dependency, Mode, Peer, RestartCondition, Service, StartCondition, VolumesFrom, Workload,
+    Affinity, ContainerOption, Dependency, Mode, Peer, Prefer, RestartCondition, Service, StartCondition, VolumesFrom,
+    Workload,
 };
 use dunlin_gossip::time::Duration;
 
@@ -196,6 +197,17 @@ fn container_that_has_listened_is_a_server_on_each_later_host_until_it_exits_wit
 
     end_run(&mut cluster, Exit::Code(0));
     assert_eq!(count_runs(&cluster), 4);
+}
+
+#[test]
+fn leased_task_runs_again_after_a_kill_but_not_after_its_own_failure() {
+    let mut leased = task();
+    leased.spec.prefer = Prefer::Majority;
+    let mut cluster = start(leased);
+    end_run(&mut cluster, Exit::Code(137));
+    end_run(&mut cluster, Exit::Code(1));
+    cluster.run(LONG);
+    assert_eq!(count_runs(&cluster), 2);
 }
 
 #[test]
