@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{RevisionId, Service, ServiceName, ServiceSpec};
+use dunlin_gossip::model::{ContainerOption, RevisionId, Service, ServiceName, ServiceSpec, Workload};
 use dunlin_gossip::wire::codec;
 
 /// A restart time counts the restarts that asked for new containers, as its remainder after division by this. So the
@@ -17,9 +17,24 @@ pub(crate) const fn choose_restart_time(earliest: u64, before: u64, recreates: b
     earliest.saturating_add((generation + GENERATIONS - earliest % GENERATIONS) % GENERATIONS)
 }
 
-/// Identifies the container of a specification. Revisions with the same hash differ only by restarts.
+/// Identifies the container of a specification. Revisions with the same hash differ only by restarts, and by the content
+/// of mounted files, which each start writes anew.
 pub(crate) fn hash_container(spec: &ServiceSpec) -> u64 {
-    hash64(&codec::encode(&ServiceSpec { restarted_ms: spec.restarted_ms % GENERATIONS, ..without_restarts(spec) }))
+    let mut spec = ServiceSpec { restarted_ms: spec.restarted_ms % GENERATIONS, ..without_restarts(spec) };
+    if let Workload::Docker(image) = &mut spec.workload {
+        image.options.iter_mut().for_each(clear_content);
+    }
+    hash64(&codec::encode(&spec))
+}
+
+fn clear_content(option: &mut ContainerOption) {
+    match option {
+        ContainerOption::Shipments(shipments) => shipments.iter_mut().for_each(|shipment| shipment.tree.0.clear()),
+        ContainerOption::Configs(files) | ContainerOption::Secrets(files) => {
+            files.iter_mut().for_each(|file| file.content.0.clear());
+        }
+        _ => {}
+    }
 }
 
 /// Updates the revision in each `depends_on` entry with `restart: true`, so that a changed file or image also restarts

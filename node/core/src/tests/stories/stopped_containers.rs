@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dunlin_gossip::model::{
-    AllocId, DriverKind, Image, Prefer, RolloutPolicy, Service, UpdateOrder, UpdatePolicy, Workload,
+    AllocId, ContainerFile, ContainerOption, DriverKind, FileContent, Image, Prefer, RolloutPolicy, Service,
+    UpdateOrder, UpdatePolicy, Workload,
 };
 
 use super::cluster::{Cluster, key, service};
@@ -72,6 +73,29 @@ fn restart_offers_the_old_container_and_keeps_its_host_name_also_with_start_firs
             old = start.alloc;
         }
         assert_eq!(cluster.hosts[n].stopped, []);
+    }
+}
+
+#[test]
+fn deploy_of_an_edited_file_keeps_the_container_or_with_start_first_sets_it_aside() {
+    let with_config = |text: &str| {
+        let mut service = web("web:1");
+        let file = ContainerFile { target: "/a".into(), content: FileContent(text.into()), uid: 0, gid: 0, mode: 0 };
+        if let Workload::Docker(image) = &mut service.spec.workload {
+            image.options.push(ContainerOption::Configs(vec![file]));
+        }
+        service
+    };
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        let update = UpdatePolicy { order, ..UpdatePolicy::default() };
+        let policy = RolloutPolicy { update, ..RolloutPolicy::default() };
+        let (mut cluster, n, first) = running(with_config("1"), policy);
+        written(&cluster.deploy_with(0, &[("web", with_config("2"))], policy));
+        let (_, start) = wait_for_successor(&mut cluster, first);
+        match order {
+            UpdateOrder::StopFirst => assert_eq!(start.reuse.allocs, [first]),
+            UpdateOrder::StartFirst => assert_eq!(cluster.hosts[n].set_aside, [first]),
+        }
     }
 }
 
