@@ -113,6 +113,8 @@ impl Subject {
             | DesiredKind::CertificateOrder => None,
             // The later target wins, and the status with the latest backup.
             DesiredKind::BackupTarget | DesiredKind::BackupStatus | DesiredKind::HostName => None,
+            // The later removal wins.
+            DesiredKind::LastImage => None,
             // An operator's size wins, and then the larger one.
             DesiredKind::Sizing => None,
             // The later settings win. The other registers are written once.

@@ -9,6 +9,7 @@
 pub mod cache;
 pub mod eviction;
 pub mod found;
+pub mod last;
 pub mod origin;
 pub mod release;
 pub mod spares;

@@ -9,7 +9,7 @@
 mod declare;
 
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
@@ -38,7 +38,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 147 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 149 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -132,6 +132,8 @@ declare_kinds! {
         /// The newest content of a file on a node's host that shipped copies follow.
         ORIGINAL_CONTENT = 147, OriginalContent(OriginalContent),
             original_content(node: NodeId, path: &str) => key_of_writer(node, &hash64(path.as_bytes()).to_be_bytes());
+        /// The image, with its digest, that a service ran when its stack was removed and left data behind.
+        LAST_IMAGE = 148, LastImage(String), last_image(key: &ServiceKey) => key.to_string();
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -227,6 +229,7 @@ impl DesiredKind {
             | Self::User
             | Self::Audit
             | Self::HostName
+            | Self::LastImage
             | Self::Update
             | Self::RegistryLogin => false,
         }
@@ -270,6 +273,12 @@ mod tests {
         let content = OriginalContent { node, path: "/a".into(), tree: crate::model::FileTree::stored("r".into()) };
         assert_eq!(hex(&codec::encode(&content)), "11111111111111111111111111111111022f610100030172000000");
         assert_eq!(&*RecordId::original_content(node, "/a").key, [&node.0[..], &hash64(b"/a").to_be_bytes()].concat());
+    }
+
+    #[test]
+    fn bytes_of_a_last_image_stay_the_same() {
+        assert_eq!(Kind::LAST_IMAGE, Kind(148));
+        assert_eq!(Kind::LAST_IMAGE.reencode(&[1, b'a']), Some(Vec::from([1, b'a'])));
     }
 
     #[test]

@@ -7,9 +7,10 @@ use dunlin_core::contract::Rejection;
 use dunlin_core::data::deploy::Decided;
 use dunlin_core::data::deploy::keep_images;
 use dunlin_core::images::found::{self, Followers};
+use dunlin_core::images::last::read_pinning;
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::{check_reference, name_to_choose_from};
-use dunlin_core::images::{self, LocalImage, Lookup, Pinning, PullPolicy, Resolved};
+use dunlin_core::images::{self, LocalImage, Lookup, PullPolicy, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
 use dunlin_host::clock;
@@ -55,7 +56,8 @@ pub(super) async fn pin(
         uploads = context.images.list_uploads().await?;
     }
     let stack = stack.clone();
-    let pinning = context.handle.read(move |node| Pinning::new(node.view(), &stack, clock::wall())).await?;
+    let names: Vec<ServiceName> = services.keys().cloned().collect();
+    let pinning = context.handle.read(move |node| read_pinning(node, &stack, &names, clock::wall())).await?;
     let reused = &mut reused.clone();
     let user = (!by.grant.is_admin()).then(|| by.name.as_str());
     let mut kept = pinning.choose_across_users(user, services, policies, reused, &uploads);

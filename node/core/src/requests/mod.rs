@@ -104,7 +104,9 @@ impl Node {
         let view = &self.view;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
-                let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
+                let forgotten = crate::images::last::forget(self.gossip.state(), &stack, &services);
+                let (mut batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
+                batch.extend(forgotten);
                 let asked = WriteRequest { externals: options.externals, ..asked(warnings) };
                 self.write(asked, batch, policy(ack, timeout), now, wall)
             }
@@ -462,6 +464,7 @@ impl Node {
         batch.extend(staged);
         batch.extend(self.forget_origin(stack));
         batch.extend(updates::forget(&self.view, stack, 0));
+        batch.extend(crate::images::last::remember(&self.view, stack));
         Ok(stops::end_stops(self.snapshot(), batch))
     }
 

@@ -168,8 +168,9 @@ const LOADED: [Kind; 37] = [
 ];
 
 /// The kinds that are read from the state when they are needed.
-const NOT_LOADED: [Kind; 20] = [
+const NOT_LOADED: [Kind; 21] = [
     Kind::HOST_NAME,
+    Kind::LAST_IMAGE,
     Kind::USER,
     Kind::AUDIT,
     Kind::PROVENANCE,
@@ -306,6 +307,7 @@ impl View {
                 Change::Nothing
             }
             DesiredKind::NotifyTarget | DesiredKind::NotifyStatus | DesiredKind::Incident => Change::Nothing,
+            DesiredKind::LastImage => Change::Nothing,
         }
     }
 
