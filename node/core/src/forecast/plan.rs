@@ -95,6 +95,8 @@ pub fn plan(
     let from = |replica: &ReplicaKey| before.get(replica).copied();
     let is_others = |replica: &ReplicaKey| replica.service.stack != *stack;
     let mut open = untaken(&after);
+    // This deploy does nothing for a replica of another stack that waits for its dependencies.
+    open.retain(|replica, _| !is_others(replica) || after.unmet_dependency(&replica.service).is_none());
     for open in [&mut open, &mut old] {
         changes.extend(take_leaseless(&after, voters, open, is_others, from));
     }

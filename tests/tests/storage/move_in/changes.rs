@@ -128,7 +128,7 @@ fn move_refuses_other_variables_returns_to_a_restarting_compose_and_reports_a_la
     host.write("/root/restart.sh", start);
     host.sh("setsid --fork sh /root/restart.sh >/dev/null 2>&1");
     let printed = in_shell("DUNLIN_MIN_UPTIME=1h dunlin move-in --yes").unwrap_err();
-    assert!(printed.contains("the data would have two writers"), "{printed}");
+    assert!(printed.contains("it may have had two writers"), "{printed}");
     assert!(printed.contains("runs under Docker Compose again"), "{printed}");
     assert_eq!(describe_containers(host), before);
     assert_eq!(host.json(&["services"]), Ok(serde_json::json!([])));

@@ -359,6 +359,6 @@ fn warn_of_own_files(container: &Container, service: &Service) -> Result<Option<
     let files = container.list_own_files(&list_file_targets(service))?;
     Ok((!files.is_empty()).then(|| {
         let files = listed(files);
-        format!("{name} has files outside its volumes, which only the image {KEPT_FILES}:{name} will keep: {files}")
+        format!("{name} has files outside its volumes, which only an image {KEPT_FILES}:{name}-ID will keep: {files}")
     }))
 }

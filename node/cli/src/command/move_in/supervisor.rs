@@ -88,7 +88,9 @@ impl<'a> StartWatch<'a> {
             None => "something, such as a unit or a cron job,".to_owned(),
         };
         let name = &started.name;
-        Ok(Some(Failure::failed(format!("{cause} has started {name} again, so the data would have two writers"))))
+        Ok(Some(Failure::failed(format!(
+            "{cause} has started {name} again, so check the data: it may have had two writers"
+        ))))
     }
 }
 

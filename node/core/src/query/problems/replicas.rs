@@ -21,7 +21,7 @@ use crate::journal::Crashes;
 use crate::query::SubjectKind;
 use crate::query::allocations::Waiting;
 use crate::text::{self, RESTART_SHOWN, RUN_ONCE_HINT, node_name, replica_text};
-use crate::view::InForce;
+use crate::view::{InForce, View};
 
 /// A crash is listed for this long, so that the row does not flicker if the replica runs a few seconds between crashes.
 const CRASH_SHOWN: Duration = Duration::from_secs(60);
@@ -116,6 +116,7 @@ fn of_allocation<'a>(
     // Without a journal entry, the crashes happened before this agent started.
     let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);
     let (reason, since, why) = match alloc.phase {
+        Phase::Failed if is_superseded(view, alloc) => return None,
         Phase::Failed if alloc.revision == current.revision && current.service.mode.job().is_none() => {
             (ProblemReason::ReplicaFailed, written(), alloc.detail.as_str())
         }
@@ -152,6 +153,11 @@ fn of_allocation<'a>(
         caused_by: None,
         source: Source::Allocation(at, id, alloc, why),
     })
+}
+
+/// True if a later claim has taken over the replica, as it does when the allocation's host is lost.
+fn is_superseded(view: &View, alloc: &Allocation) -> bool {
+    view.of_replica(&alloc.replica).any(|(at, _, other)| other.epoch > alloc.epoch && view.is_up(at))
 }
 
 /// The problem of a first start that has failed. Only the next start shows whether it has written anything.

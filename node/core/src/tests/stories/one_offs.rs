@@ -200,6 +200,21 @@ fn container_that_has_listened_is_a_server_on_each_later_host_until_it_exits_wit
 }
 
 #[test]
+fn run_that_ended_with_its_host_is_no_problem_while_its_successor_runs() {
+    let mut service = task();
+    service.spec.restart.condition = RestartCondition::None;
+    service.spec.restarts_only_server = false;
+    let mut cluster = start(service);
+    let first = await_run(&mut cluster, "seed");
+    cluster.kill(first);
+    cluster.until("another host runs it", 120, |cluster| count_runs(cluster) == 2);
+    cluster.boot(first);
+    cluster.run(LONG);
+    let problems = query::problems(cluster.hosts[first].node.as_ref().expect("it runs"), cluster.wall());
+    assert!(problems.iter().all(|row| row.reason != "replica-failed"), "{problems:?}");
+}
+
+#[test]
 fn leased_task_runs_again_after_a_kill_but_not_after_its_own_failure() {
     let mut leased = task();
     leased.spec.prefer = Prefer::Majority;
