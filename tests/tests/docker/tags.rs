@@ -129,3 +129,38 @@ fn moved_tag_replaces_replicas_only_when_a_pull_is_asked_for() {
     run("rollback shop/app");
     runs("1");
 }
+
+#[test]
+fn stack_with_data_keeps_its_image_through_a_removal() {
+    let test = "stack_with_data_keeps_its_image_through_a_removal";
+    if !has_program("docker-registry") {
+        return skip_test(test, "no docker-registry here");
+    }
+    let registry = Registry::start();
+    let Some(fixture) = Fixture::start_with(test, 1, &[]) else { return };
+    let node = &fixture.cluster.nodes[0];
+    let service = format!("image: '{}', command: sleep 1000, stop_signal: KILL", registry.repository);
+    let volume = format!("dunlin-test-tags-{}", std::process::id());
+    let compose = format!("services: {{db: {{{service}, volumes: [d:/d]}}}}\nvolumes: {{d: {{name: {volume}}}}}");
+    let deploy = |options: &[&str]| {
+        let output = fixture.cluster.deploy(0, &compose, &[&["--wait"], options].concat());
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        node.json(&["services"]).expect("services")[0]["digest"].clone()
+    };
+    let remove = |options: &[&str]| {
+        let output = node.run(&[&["rm", "shop", "--yes"], options].concat());
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    };
+
+    registry.push("1");
+    let first = deploy(&[]);
+    registry.push("2");
+    remove(&[]);
+    assert_eq!(deploy(&[]), first);
+
+    let second = deploy(&["--pull", "always"]);
+    assert_ne!(second, first);
+    remove(&[]);
+    assert_eq!(deploy(&[]), second);
+    remove(&["--volumes"]);
+}

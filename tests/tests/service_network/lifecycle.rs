@@ -175,11 +175,11 @@ fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client
     assert!(pruned.contains("dunlin-"), "{pruned}");
     hosts.start_agent(1, &USER_SPACE);
     expect_page(client, "http://db/", "db");
-    assert_ne!(container(&hosts.all[1], "shop/db.1").id, before.id);
+    assert_eq!(container(&hosts.all[1], "shop/db.1").id, before.id);
 
     // The flush has taken the engine's own rules too. It puts them back now, under a running agent.
     hosts.all[0].restart_engine();
-    until("a new client that reaches the other host", TIMEOUT, || {
+    until("a client that reaches the other host", TIMEOUT, || {
         hosts.all[0].container("shop/client.1")?.fetch("http://db/")
     });
     expect_check(&hosts.all[0], "paths", "ok", "");
