@@ -148,7 +148,7 @@ fn stack_with_data_keeps_its_image_through_a_removal() {
         node.json(&["services"]).expect("services")[0]["digest"].clone()
     };
     let remove = |options: &[&str]| {
-        let output = node.run(&[&["rm", "shop", "--yes"], options].concat());
+        let output = node.run(&[&["rm", "shop"], options].concat());
         assert!(output.status.success(), "{}", text(&output.stderr));
     };
 

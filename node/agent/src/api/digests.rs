@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_core::Node;
 use dunlin_core::contract::Rejection;
 use dunlin_core::data::deploy::Decided;
 use dunlin_core::data::deploy::keep_images;
@@ -57,7 +58,8 @@ pub(super) async fn pin(
     }
     let stack = stack.clone();
     let names: Vec<ServiceName> = services.keys().cloned().collect();
-    let pinning = context.handle.read(move |node| read_pinning(node, &stack, &names, clock::wall())).await?;
+    let read = move |node: &Node| read_pinning(node.view(), node.gossip().state(), &stack, &names, clock::wall());
+    let pinning = context.handle.read(read).await?;
     let reused = &mut reused.clone();
     let user = (!by.grant.is_admin()).then(|| by.name.as_str());
     let mut kept = pinning.choose_across_users(user, services, policies, reused, &uploads);

@@ -13,7 +13,6 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use super::{Pinning, Reference, WRITTEN_LABEL, digest, stored};
 use crate::contract::RUN_OF_LABEL;
-use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::view::View;
 
@@ -62,11 +61,11 @@ pub(crate) fn forget(state: &State, stack: &StackName, services: &BTreeMap<Servi
 
 /// Reads what a stack runs now. Each of `names` that is not deployed counts as running its recorded image.
 #[must_use]
-pub fn read_pinning(node: &Node, stack: &StackName, names: &[ServiceName], now: Wall) -> Pinning {
-    let mut pinning = Pinning::new(node.view(), stack, now);
-    for (key, image) in read(node.gossip().state(), stack, names.iter()) {
+pub fn read_pinning(view: &View, state: &State, stack: &StackName, names: &[ServiceName], now: Wall) -> Pinning {
+    let mut pinning = Pinning::new(view, stack, now);
+    for (key, image) in read(state, stack, names.iter()) {
         // A sibling may have pulled a newer image for that tag since, and services with one tag run one version.
-        let is_tag_in_use = node.view().services_of(stack).any(|(_, current)| {
+        let is_tag_in_use = view.services_of(stack).any(|(_, current)| {
             current.service.spec.workload.image().is_some_and(|it| has_same_tag(&it.image, &image))
         });
         if !is_tag_in_use {

@@ -104,9 +104,7 @@ impl Node {
         let view = &self.view;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
-                let forgotten = crate::images::last::forget(self.gossip.state(), &stack, &services);
-                let (mut batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
-                batch.extend(forgotten);
+                let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
                 let asked = WriteRequest { externals: options.externals, ..asked(warnings) };
                 self.write(asked, batch, policy(ack, timeout), now, wall)
             }
@@ -345,6 +343,7 @@ impl Node {
         }
         let stopped = stops::stop_new(stack, &mut services, options.restored_stops.iter().flatten());
         others.retain(|name, _| options.keep_others && !services.contains_key(name));
+        let last_images = crate::images::last::forget(self.gossip.state(), stack, &services);
         let mut levels = options.protect.clone();
         let mut dependencies = services.values().flat_map(|service| &service.spec.depends_on);
         let lacks_dependency = options.keep_others && dependencies.any(|first| !services.contains_key(&first.service));
@@ -362,6 +361,7 @@ impl Node {
         let mut batch = stops::end_stops(self.snapshot(), self.with_virtual_addresses(batch, wall));
         batch.retain(|(id, _)| stopped.iter().all(|(other, _)| other != id));
         batch.extend(stopped);
+        batch.extend(last_images);
         batch.extend(sizes::resume(self.snapshot(), &batch, self.snapshot().stamp(wall)));
         batch.extend(copies::record_levels(&self.view, stack, &levels));
         warnings.extend(updates::record(self.snapshot(), stack, &mut batch, wall));
