@@ -8,6 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, SharedPart, StartCondition};
+use dunlin_gossip::time::Instant;
 
 use super::{OwnAllocation, OwnAllocations};
 use crate::view::View;
@@ -23,6 +24,13 @@ pub(crate) struct PeerRun {
 pub(crate) type Joined = BTreeMap<ServiceName, PeerRun>;
 
 impl OwnAllocation {
+    /// True if its container has run before, and its health may rest on a file that an earlier run has left.
+    fn may_pass_on_old_files(&self, id: AllocId, now: Instant) -> bool {
+        let has_run = self.attempt > 1 || self.record.host_name.is_some_and(|name| name != id);
+        has_run
+            && self.health.as_ref().zip(self.check()).is_some_and(|(health, (check, _))| health.is_in_doubt(check, now))
+    }
+
     fn peers(&self) -> impl Iterator<Item = (&ServiceName, SharedPart)> {
         self.spec().into_iter().flat_map(|spec| spec.workload.peers())
     }
@@ -98,7 +106,7 @@ impl OwnAllocations {
 
     /// True if `depends_on` lets an allocation join these runs. It holds only for a run that the allocation has not
     /// joined before.
-    pub(super) fn may_join(&self, view: &View, own: &OwnAllocation, runs: &Joined) -> bool {
+    pub(super) fn may_join(&self, view: &View, own: &OwnAllocation, runs: &Joined, now: Instant) -> bool {
         let Some(spec) = own.spec() else { return true };
         let stack = &own.record.replica.service.stack;
         for (peer, run) in runs.iter().filter(|(peer, run)| own.joined.get(*peer) != Some(*run)) {
@@ -112,7 +120,9 @@ impl OwnAllocations {
                     view.is_dependency_met(stack, dependency)
                         && neighbours.all(|(_, other)| self.lost_peer(other).is_none() && !other.stop.is_interrupted())
                 };
-                if !is_met {
+                let is_in_doubt = dependency.until == StartCondition::Healthy
+                    && self.of_peer(own, &dependency.service).any(|(id, other)| other.may_pass_on_old_files(id, now));
+                if !is_met || is_in_doubt {
                     return false;
                 }
             }

@@ -19,6 +19,9 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// Docker's default pause between probes during the start period.
 const DOCKER_START_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The longest time for which a check that has never failed is doubted.
+const MAX_DOUBT: Duration = Duration::from_mins(1);
+
 /// A run with data is not restarted for its health within this time, unless it has passed a probe. A database that
 /// replays its log would begin again.
 const RECOVERY_TIME: Duration = Duration::from_hours(1);
@@ -54,6 +57,8 @@ pub(crate) struct Health {
     may_be_recovering: bool,
     /// True for a first start, until its first pass.
     has_docker_timing: bool,
+    /// True until a probe of this run fails, unless the run was adopted as healthy.
+    has_never_failed: bool,
 }
 
 impl Health {
@@ -72,6 +77,7 @@ impl Health {
             counted: now,
             may_be_recovering: has_data && !well,
             has_docker_timing: false,
+            has_never_failed: !well,
         }
     }
 
@@ -90,6 +96,11 @@ impl Health {
     /// The earliest time at which failed probes may restart the run.
     pub(crate) fn spared_until(&self) -> Instant {
         if self.may_be_recovering { self.started + RECOVERY_TIME } else { self.started }
+    }
+
+    /// True during the start period if no probe has failed. Such a check may pass on files of an earlier run.
+    pub(crate) fn is_in_doubt(&self, check: &HealthCheck, now: Instant) -> bool {
+        self.has_never_failed && now < self.started + check.start_period.min(MAX_DOUBT)
     }
 
     /// When the next probe, or the timeout of the pending one, is due.
@@ -146,6 +157,7 @@ impl Health {
         if passed {
             return self.pass(now + interval);
         }
+        self.has_never_failed = false;
         let change = self.fail(check, interval, now);
         if self.has_docker_timing {
             self.next = now + self.docker_pause(check, start_interval, now);

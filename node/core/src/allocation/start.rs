@@ -46,7 +46,7 @@ impl OwnAllocations {
             call.effects.push(Effect::Examine(own.record.replica.clone()));
         }
 
-        let peers = peers.filter(|runs| self.may_join(call.view, own, runs));
+        let peers = peers.filter(|runs| self.may_join(call.view, own, runs, call.now));
         let Some((own, peers)) = self.map.get_mut(&id).zip(peers) else {
             self.postpone_start(id, call.now + LAZY_DELAY);
             return false;

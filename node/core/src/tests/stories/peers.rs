@@ -180,6 +180,19 @@ fn client_joins_a_new_network_only_once_its_dependency_is_met() {
 }
 
 #[test]
+fn client_waits_for_the_start_period_if_the_check_of_a_restarted_peer_passes_at_once() {
+    let mut cluster = with_engines(1);
+    cluster.deploy(0, &[("vpn", with_check(container(Vec::new()))), ("client", after("vpn", StartCondition::Healthy))]);
+    cluster.until("the client has joined", 20, is_joined);
+    cluster.run(Duration::from_secs(2));
+    let (_, vpn) = run_of(&cluster, "vpn").expect("it runs");
+    cluster.exit(0, vpn.alloc, Exit::Code(1));
+    cluster.run(Duration::from_secs(50));
+    assert_eq!(run_of(&cluster, "client"), None);
+    cluster.until("the client has joined the new network", 20, is_joined);
+}
+
+#[test]
 fn client_waits_for_a_dependency_that_joins_the_same_new_network() {
     let client = after("firewall", StartCondition::Healthy);
     let mut cluster =
