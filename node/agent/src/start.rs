@@ -493,6 +493,8 @@ fn first_header(
         host_addresses: addresses::for_header(settings, at.ip()),
         network: network.header(),
         ingress: network.ingress(),
+        // The neighbours must not open these ports until the firewall has been read again.
+        filtered_ports: own_header(records, me).map(|header| header.filtered_ports).unwrap_or_default(),
         floating: network.held_addresses(),
         agent_faults: drivers.faults().list_lasting(),
         exposure: ExposureTracker::restore(own_header(records, me).as_ref(), at.ip()),

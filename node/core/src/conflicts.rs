@@ -113,6 +113,8 @@ impl Subject {
             | DesiredKind::CertificateOrder => None,
             // The later target wins, and the status with the latest backup.
             DesiredKind::BackupTarget | DesiredKind::BackupStatus | DesiredKind::HostName => None,
+            // The view joins the lists.
+            DesiredKind::FirstHosts => None,
             // The later removal wins.
             DesiredKind::LastImage => None,
             // An operator's size wins, and then the larger one.

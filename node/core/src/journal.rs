@@ -73,7 +73,7 @@ impl Touched {
         use DesiredKind::*;
         match DesiredKind::of(id) {
             Some(Finish | Failure | Incident | Secret | Provenance | User | Audit | HostName | Update) => return,
-            Some(OriginalContent | LastImage) => return,
+            Some(OriginalContent | LastImage | FirstHosts) => return,
             Some(Voters | FloatingAddress | PublicZone) => {
                 self.everything = true;
                 return;

@@ -69,6 +69,7 @@ pub fn register_text(id: &RecordId) -> String {
         Some(User) => "a user".into(),
         Some(Audit) => "an entry of the audit log".into(),
         Some(Update) => format!("update {key}"),
+        Some(FirstHosts) => format!("first hosts of {key}"),
         Some(LastImage) => format!("last image of {key}"),
         Some(HostName) => format!("host name of {key}"),
         Some(BackupTarget | BackupStatus) => format!("backup target {key}"),

@@ -3,6 +3,7 @@
 //! A *cluster port* is a published port that other nodes open too. It has no binding in the container engine: each
 //! node's firewall translates it to a replica.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -13,6 +14,27 @@ use serde::{Deserialize, Serialize};
 
 use super::{Allocation, Constraint, PortHolder, PortSpec, Protocol, PublishedPort, ServiceKey, ServiceSpec};
 use crate::hlc::Hlc;
+use crate::id::NodeId;
+
+/// The hosts on which deploys have found a service with ports. They decide where those admit the internet.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct FirstHosts {
+    /// The hosts, [`Self::MAX`] at most.
+    pub hosts: BTreeSet<NodeId>,
+    /// True if the internet has reached one of them.
+    pub is_public: bool,
+    /// The numbers of the replicas of its first deploy that have had no host yet.
+    pub unplaced: BTreeSet<u32>,
+    /// The stamp of the last deploy that the record reflects.
+    pub deployed: Hlc,
+    /// True if the service already ran without this record at that deploy.
+    pub is_inherited: bool,
+}
+
+impl FirstHosts {
+    /// The most hosts, and the most unplaced replicas, of one service.
+    pub const MAX: usize = 256;
+}
 
 /// A port number with its protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

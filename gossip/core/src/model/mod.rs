@@ -80,8 +80,8 @@ pub use http::{
     RouteFault, RoutePorts, RouteSettings, SiteCertificate,
 };
 pub use ingress::{
-    ClusterPort, DockerView, FloatingAddress, FloatingStatus, ForwardedPort, InterfaceAddress, NodeIngress, Port,
-    PortOpening, PublishScope, TakenPort, is_public, is_shared,
+    ClusterPort, DockerView, FirstHosts, FloatingAddress, FloatingStatus, ForwardedPort, InterfaceAddress, NodeIngress,
+    Port, PortOpening, PublishScope, TakenPort, is_public, is_shared,
 };
 pub use job::{Job, ServiceKind, SlotResult};
 pub use lineage::{BranchId, Lineage, Lineages, Mark};

@@ -98,6 +98,8 @@ pub struct NodeHeader {
     pub ingress: Option<NodeIngress>,
     /// The cluster ports that other programs have on its host, at most [`TakenPort::MAX`].
     pub taken_ports: Vec<TakenPort>,
+    /// The cluster ports that its host's `DOCKER-USER` restricts, [`Self::MAX_FILTERED`] at most.
+    pub filtered_ports: Vec<super::Port>,
     /// The floating addresses that it owns, or fails to own.
     pub floating: BTreeMap<IpAddr, FloatingStatus>,
     /// Set for nodes of 0.5.0, which otherwise let the node neither notify nor back up. See [`Self::of_agent`].
@@ -122,6 +124,8 @@ pub struct NodeHeader {
 }
 
 impl NodeHeader {
+    /// The most entries of [`Self::filtered_ports`].
+    pub const MAX_FILTERED: usize = 1_024;
     /// The most replicas in [`Self::stopped`]. With the longest names they fill a third of a record.
     pub const MAX_STOPPED: usize = 256;
 
@@ -149,6 +153,7 @@ impl NodeHeader {
             faults: HostFaults::new(),
             ingress: None,
             taken_ports: Vec::new(),
+            filtered_ports: Vec::new(),
             floating: BTreeMap::new(),
             can_notify: false,
             failing_routes: FailingRoutes::new(),

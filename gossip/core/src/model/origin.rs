@@ -15,7 +15,7 @@ pub struct Origin {
     pub folder: String,
     /// The node on whose host Docker Compose ran the project, if it has moved in from there.
     pub moved_in_on: Option<NodeId>,
-    /// True if the stack was deployed while the cluster had sites. Only then does a cloud's NAT restrict its ports.
+    /// True if the stack was deployed while the cluster had sites. Only then does a node of 0.5.0 restrict its ports.
     pub knows_sites: bool,
     /// The files on nodes that its shipped content follows. They take [`MAX_SPEC`](crate::limits::MAX_SPEC) at most.
     pub originals: Vec<Original>,

@@ -712,6 +712,12 @@ fn knowledge_of_sites_keeps_its_bytes() {
 }
 
 #[test]
+fn filtered_ports_keep_their_bytes() {
+    let port = Port { protocol: Protocol::Tcp, number: 80 };
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.filtered_ports = vec![port], "eeeeef011003010050");
+}
+
+#[test]
 fn agent_faults_keep_their_bytes() {
     use crate::model::{AgentFault, FaultKind};
     let fault = AgentFault { kind: FaultKind::LOGIN_REJECTED, subject: "a".into(), detail: "b".into(), since: Wall(7) };

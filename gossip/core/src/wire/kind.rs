@@ -22,8 +22,8 @@ use crate::hash::hash64;
 use crate::id::NodeId;
 use crate::model::{
     Accepted, AccessSettings, AddressClaim, AllocId, Allocation, AuditEntry, BackupStatus, BackupTarget,
-    CertificateOrder, Credential, DataGroup, Epoch, Failure, FloatingAddress, GroupId, Home, Incident, MoveId,
-    MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, OriginalContent,
+    CertificateOrder, Credential, DataGroup, Epoch, Failure, FirstHosts, FloatingAddress, GroupId, Home, Incident,
+    MoveId, MoveOrder, NodeHeader, NodeOrders, NotifyStatus, NotifyTarget, OldData, OldDataId, Origin, OriginalContent,
     PoolChoice, Promised, Protection, Provenance, PublicZone, Refusal, RegistryLogin, Removal, ReplicaKey, RevisionId,
     Rollout, RosterEntry, RouteSettings, Service, ServiceKey, SiteCertificate, Sizing, SlotResult, StackManifest,
     StackName, StackUpdate, Stopped, StoredSecret, Succession, Token, TokenId, UpdateId, User, Verdict, VolumeName,
@@ -38,7 +38,7 @@ use crate::time::Wall;
 pub struct Kind(pub u16);
 
 declare_kinds! {
-    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 149 to 255.
+    /// A kind of desired state, which any node may write. Numbers 1 to 31 and 128 to 255; free are 150 to 255.
     pub enum DesiredKind in ManyWriters {
         /// A stack's manifest.
         STACK = 1, Stack(StackManifest), stack(name: &StackName) => name.as_str();
@@ -134,6 +134,8 @@ declare_kinds! {
             original_content(node: NodeId, path: &str) => key_of_writer(node, &hash64(path.as_bytes()).to_be_bytes());
         /// The image, with its digest, that a service ran when its stack was removed and left data behind.
         LAST_IMAGE = 148, LastImage(String), last_image(key: &ServiceKey) => key.to_string();
+        /// The hosts on which deploys have found a service with ports.
+        FIRST_HOSTS = 149, FirstHosts(FirstHosts), first_hosts(key: &ServiceKey) => key.to_string();
     }
 
     /// A kind of actual state. Each key begins with the id of its only writer. Numbers 32 to 63; free are 44 to 63.
@@ -230,6 +232,7 @@ impl DesiredKind {
             | Self::Audit
             | Self::HostName
             | Self::LastImage
+            | Self::FirstHosts
             | Self::Update
             | Self::RegistryLogin => false,
         }
@@ -273,6 +276,14 @@ mod tests {
         let content = OriginalContent { node, path: "/a".into(), tree: crate::model::FileTree::stored("r".into()) };
         assert_eq!(hex(&codec::encode(&content)), "11111111111111111111111111111111022f610100030172000000");
         assert_eq!(&*RecordId::original_content(node, "/a").key, [&node.0[..], &hash64(b"/a").to_be_bytes()].concat());
+    }
+
+    #[test]
+    fn bytes_of_first_hosts_stay_the_same() {
+        let hosts = [NodeId([0x11; 16])].into();
+        let deployed = Hlc(7);
+        let first = FirstHosts { hosts, is_public: true, unplaced: [2].into(), deployed, is_inherited: false };
+        assert_eq!(hex(&codec::encode(&first)), "01111111111111111111111111111111110101020700");
     }
 
     #[test]

@@ -287,6 +287,7 @@ impl Active {
             without_agent: self.reachability.without_agent().collect(),
             ingress: Some(status.ingress.clone()),
             taken_ports: status.taken_ports.clone(),
+            filtered_ports: status.filtered_ports.clone(),
             failing_routes: status.failing_routes.clone(),
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_core::contract::{NodeEvent, RouteReport};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{FailingRoutes, NodeIngress, TakenPort};
+use dunlin_gossip::model::{FailingRoutes, NodeHeader, NodeIngress, Port, TakenPort};
 use dunlin_host::changes::NetworkChanges;
 use dunlin_network::{HostPlan, NetworkMap};
 use dunlin_tunnel::{Kind, PeerStatus, PublicKey, Tunnel};
@@ -97,6 +97,8 @@ pub(super) struct WorkerStatus {
     pub(super) relayed: BTreeSet<[u8; 32]>,
     pub(super) ingress: NodeIngress,
     pub(super) taken_ports: Vec<TakenPort>,
+    /// `None` until the firewall has a plan.
+    pub(super) filtered_ports: Option<Vec<Port>>,
     pub(super) failing_routes: FailingRoutes,
 }
 
@@ -158,6 +160,7 @@ impl Worker {
             relayed: BTreeSet::new(),
             ingress: ports.describe(firewall.vxlan_error().is_none()),
             taken_ports: Vec::new(),
+            filtered_ports: None,
             failing_routes: FailingRoutes::new(),
         });
         let pending = None;
@@ -271,8 +274,17 @@ impl Worker {
         if has_rules {
             self.status.send_modify(|status| status.address = plan.address);
         }
+        self.note_filtered_ports();
         let _agent_ends = self.reports.blocking_send(Report::Applied { map: Arc::clone(&wanted.map), has_rules });
         self.pending = Some(pending).filter(|pending| !pending.parts.is_empty());
+    }
+
+    fn note_filtered_ports(&self) {
+        if self.wanted.is_none() {
+            return;
+        }
+        let ports = self.firewall.filtered_ports().iter().copied().take(NodeHeader::MAX_FILTERED);
+        self.status.send_modify(|status| status.filtered_ports = Some(ports.collect()));
     }
 
     fn configure_tunnel(&mut self, plan: &HostPlan, wanted: &Wanted) -> Result<(), dunlin_tunnel::Error> {
@@ -297,6 +309,7 @@ impl Worker {
     fn tick(&mut self) {
         let firewall = self.firewall.repair();
         self.record_repairs(Part::Firewall, firewall);
+        self.note_filtered_ports();
         let tunnel = self.tunnel.tick();
         self.tunnel_error = tunnel.as_ref().err().map(ToString::to_string);
         self.record_repairs(Part::Tunnel, tunnel);

@@ -257,6 +257,11 @@ impl OwnAllocation {
         self.spec().is_some_and(|spec| spec.prefer == Prefer::Majority)
     }
 
+    /// True if an earlier agent has started its current run.
+    pub(crate) const fn is_adopted(&self) -> bool {
+        self.is_adopted
+    }
+
     /// True if its workload has started, and is not given up.
     pub(crate) const fn is_running(&self) -> bool {
         matches!(self.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)

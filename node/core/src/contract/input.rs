@@ -118,6 +118,8 @@ pub struct PathReport {
     pub ingress: Option<dunlin_gossip::model::NodeIngress>,
     /// The cluster ports that other programs have on the host.
     pub taken_ports: Vec<dunlin_gossip::model::TakenPort>,
+    /// The cluster ports that the host's own firewall restricts. `None` leaves the header's entry as it is.
+    pub filtered_ports: Option<Vec<dunlin_gossip::model::Port>>,
     /// The routes whose requests keep failing at the host's HTTP proxy.
     pub failing_routes: dunlin_gossip::model::FailingRoutes,
 }

@@ -105,8 +105,8 @@ coded_enum! {
         "node-certificate-stuck" => NodeCertificateStuck,
         /// A port has closed at a public address, because its replica has moved. The stack's next deploy accepts that.
         "public-port-closed" => PublicPortClosed,
-        /// Behind a cloud's NAT, a port is open to the internet on hosts without a replica, until the next deploy.
-        "port-exposed" => PortExposed,
+        /// An upgrade has closed a port to some clients on hosts without a replica. The stack's next deploy accepts that.
+        "port-restricted" => PortRestricted,
         /// Another program listens on a published port, so that port stays closed on its host.
         "port-taken" => PortTaken,
         /// A service publishes port 80 or 443, which HTTP routes need.

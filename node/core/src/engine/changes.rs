@@ -285,6 +285,7 @@ impl Node {
         header.agent_faults = self.config.header.agent_faults.clone();
         header.exposure = self.config.header.exposure;
         header.taken_ports = self.config.header.taken_ports.clone();
+        header.filtered_ports = self.config.header.filtered_ports.clone();
         header.port_openings = self.config.header.port_openings.clone();
         header.failing_routes = self.config.header.failing_routes.clone();
         header.stopped = self.config.header.stopped.clone();

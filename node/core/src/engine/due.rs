@@ -46,6 +46,7 @@ impl Node {
         self.merge_contested(now, wall);
         self.update_homes(now, wall);
         self.record_host_names(now, wall);
+        self.record_first_hosts(now, wall);
         self.update_copies(now, wall, out);
         self.update_failover(now, wall, out);
         self.follow_updates(now, wall, out);

@@ -18,7 +18,7 @@ use ipnet::Ipv4Net;
 use super::Node;
 use crate::allocation::OwnAllocation;
 use crate::contract::{Adopted, DriverCommand, NetworkRejection, Output, Outputs, PathReport, Reply};
-use crate::network::{Attachment, Context, Effect, Namespace, Placement, map, openings, registers};
+use crate::network::{Attachment, Context, Effect, Namespace, Placement, first_hosts, map, openings, registers};
 use crate::snapshot::Batch;
 use crate::view::network::subnet_claims;
 
@@ -57,14 +57,17 @@ impl Node {
         self.network.without_agent = report.without_agent;
         let header = &mut self.config.header;
         let ingress = report.ingress.or_else(|| header.ingress.clone());
+        let filtered_ports = report.filtered_ports.unwrap_or_else(|| header.filtered_ports.clone());
         if header.network_faults != report.faults
             || header.ingress != ingress
             || header.taken_ports != report.taken_ports
+            || header.filtered_ports != filtered_ports
             || header.failing_routes != report.failing_routes
         {
             header.network_faults = report.faults;
             header.ingress = ingress;
             header.taken_ports = report.taken_ports;
+            header.filtered_ports = filtered_ports;
             header.failing_routes = report.failing_routes;
             self.republish_header();
         }
@@ -81,6 +84,23 @@ impl Node {
         }
     }
 
+    /// The view's versions, if the first hosts of this node's services have to be checked for them.
+    fn find_unrecorded_version(&self) -> Option<(u64, u64)> {
+        let addressing = self.view.addressing();
+        let version = (addressing.map_version, addressing.deploys);
+        let may_write = !self.failed && self.startup.is_adopted() && self.gossip.is_synced();
+        (may_write && addressing.pools.is_some() && version != self.network.recorded).then_some(version)
+    }
+
+    /// Records the first hosts of this node's services with ports.
+    pub(super) fn record_first_hosts(&mut self, now: Instant, wall: Wall) {
+        let Some(version) = self.find_unrecorded_version() else { return };
+        let batch = first_hosts::plan_records(self.snapshot());
+        if batch.is_empty() || self.gossip.write_internal(now, wall, batch, &mut self.gossip_out).is_ok() {
+            self.network.recorded = version;
+        }
+    }
+
     /// When the network has something to do.
     pub(crate) fn network_deadline(&self, now: Instant) -> Option<Instant> {
         self.is_network_active().then(|| self.network.next(&self.view, now)).flatten()
@@ -88,7 +108,7 @@ impl Node {
 
     /// True if the network has no pending work, apart from scheduled deadlines.
     pub(crate) fn is_network_idle(&self) -> bool {
-        !self.is_network_active() || self.network.is_idle(&self.view)
+        self.find_unrecorded_version().is_none() && (!self.is_network_active() || self.network.is_idle(&self.view))
     }
 
     fn is_network_active(&self) -> bool {

@@ -149,10 +149,6 @@ pub(crate) fn add(
     } else if options.is_routed && may_own(view, address, options).any(|node| is_nat_entry(view, node)) {
         let rule = "only ports that name it, or have `x-dunlin.publish: public`, admit public clients";
         warnings.push(format!("a cloud's NAT may lead to {address}, so {rule}"));
-        if view.stacks().keys().any(|stack| view.predates_sites(stack)) {
-            warnings
-                .push(format!("stacks that predate the sites admit all clients at {address} until their next deploy"));
-        }
     }
     Ok((Vec::from([(RecordId::floating_address(address), Some(codec::encode(options)))]), warnings))
 }

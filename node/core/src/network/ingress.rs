@@ -6,12 +6,12 @@ use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Mode, NodeHeader, Port, Protocol, PublishScope, Reach, Service, ServiceKey, ServiceSpec, is_public,
+    Mode, NodeHeader, Port, Protocol, PublishScope, PublishedPort, Reach, Service, ServiceKey, ServiceSpec, is_public,
 };
 use dunlin_network::http::{HTTP, HTTPS, HttpMap};
 use dunlin_network::{IngressMap, Publication, VXLAN_PORT};
 
-use super::{floating, nat};
+use super::{first_hosts, floating, nat};
 use crate::http::upstreams;
 use crate::view::View;
 
@@ -43,6 +43,7 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     }
     let headers = || view.nodes().iter().filter_map(|(node, known)| Some((*node, known.stated()?)));
     map.hosts.extend(headers().filter_map(|(node, header)| Some((node, header.ingress.clone()?))));
+    map.filtered.extend(headers().flat_map(|(node, header)| header.filtered_ports.iter().map(move |it| (node, *it))));
     for (address, options) in &view.addressing().floating {
         map.floating.insert(*address, floating::may_own(view, *address, options).collect());
         map.behind_nat.extend(floating::candidate_behind_nat(view, *address, options).map(|_| *address));
@@ -50,6 +51,7 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     nat::complete_map(view, &mut map);
     map.ownership = floating::ownership(view);
     map.bindings = list_own_bindings(view);
+    map.private_bindings = list_private_bindings(view);
     if !map.ports.is_empty() {
         let own = headers().flat_map(|(node, header)| own_ports(header).map(move |port| (node, port)));
         let bound = own.chain(services.flat_map(|key| bound_ports(view, key)));
@@ -87,6 +89,7 @@ fn add_forwarded_ports(view: &View, ranked: &mut BTreeMap<Port, Vec<(u32, Public
                 targets,
                 is_http_proxy: false,
                 is_forwarded: true,
+                public_hosts: BTreeSet::new(),
             };
             publications.push((forwarded.rank, publication));
         }
@@ -103,6 +106,7 @@ fn publish_proxy(http: &HttpMap) -> Option<Publication> {
         prefers_own_host: false,
         targets: BTreeMap::new(),
         is_http_proxy: true,
+        public_hosts: BTreeSet::new(),
         is_forwarded: false,
     })
 }
@@ -122,6 +126,7 @@ fn publications(view: &View, key: &ServiceKey) -> BTreeMap<Port, (u32, Publicati
                     targets: BTreeMap::new(),
                     is_http_proxy: false,
                     is_forwarded: false,
+                    public_hosts: first_hosts::list_public_hosts(view, key),
                 };
                 (cluster.rank, publication)
             });
@@ -195,6 +200,15 @@ fn list_own_bindings(view: &View) -> BTreeMap<Port, u16> {
         bindings.extend(bound.map(|port| (port.port(), port.inner)));
     }
     bindings
+}
+
+/// The ports that processes and the engine have bound for this node's replicas, and that must not admit the internet.
+fn list_private_bindings(view: &View) -> BTreeSet<Port> {
+    let own = view.nodes().get(&view.me()).into_iter().flat_map(|known| known.allocations.values());
+    let moved = own.filter(|alloc| alloc.holds_resources() && !view.admits_internet(&alloc.replica.service, view.me()));
+    let bound =
+        moved.flat_map(|alloc| alloc.ports.iter().filter(|it| it.reach == Reach::Cluster && !alloc.is_routed(it)));
+    bound.map(PublishedPort::port).collect()
 }
 
 /// The UDP ports of a node's agent, tunnel, relay and VXLAN device.

@@ -6,6 +6,7 @@
 
 pub mod cluster_ports;
 pub(crate) mod container_names;
+pub(crate) mod first_hosts;
 pub(crate) mod floating;
 pub(crate) mod ingress;
 pub(crate) mod map;
@@ -119,6 +120,8 @@ pub(crate) struct Network {
     seen_claims: u64,
     /// The version of the map that was last announced to the agent.
     pub(crate) announced: Option<(u64, bool)>,
+    /// The view's versions when the first hosts of this node's services were last recorded.
+    pub(crate) recorded: (u64, u64),
     /// The down nodes whose hosts still answer this host's probes.
     pub(crate) without_agent: BTreeSet<NodeId>,
     /// The ongoing problems that were already reported. A problem is reported again only if it clears and then recurs.

@@ -46,9 +46,4 @@ pub(super) fn complete_map(view: &View, map: &mut IngressMap) {
             map.nat_floating.insert(*address);
         }
     }
-
-    if !map.nat_entries.is_empty() {
-        let services = map.ports.values().flatten().filter(|it| !it.is_http_proxy).map(|it| &it.service);
-        map.unrestricted = services.filter(|key| view.predates_sites(&key.stack)).cloned().collect();
-    }
 }

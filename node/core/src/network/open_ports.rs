@@ -170,6 +170,10 @@ impl<'a> ServicePort<'a> {
             open.extend(addresses.into_iter().map(|address| SocketAddr::new(address, port.number)));
         }
         open.sort_by_key(|at| (at.ip().is_loopback(), at.ip() != header.service_address, is_public(at.ip()), at.ip()));
+        if self.is_private_only(node) {
+            open.retain(|at| !is_public(at.ip()));
+            return open;
+        }
 
         let mapped = open.iter().find_map(|at| {
             let outside = nat::find_public_address(self.all.view, node, at.ip())?;
@@ -177,11 +181,20 @@ impl<'a> ServicePort<'a> {
         });
         if let Some(mapped) = mapped
             && !open.contains(&mapped)
-            && !self.survey.as_ref().is_some_and(|survey| survey.is_private_only(node))
         {
             open.insert(0, mapped);
         }
         open
+    }
+
+    /// True if the port admits only clients with a private address on a host.
+    pub(crate) fn is_private_only(&self, node: NodeId) -> bool {
+        let view = self.all.view;
+        if self.hosts.get(&node).is_some_and(|bindings| !bindings.is_empty()) {
+            let has_firewall = header_of(view, node).is_some_and(|header| header.ingress.is_some());
+            return has_firewall && !view.admits_internet(self.key, node);
+        }
+        self.survey.as_ref().is_some_and(|survey| survey.is_private_only(node))
     }
 
     /// The address at which the internet reaches the port on a host.
@@ -198,23 +211,6 @@ impl<'a> ServicePort<'a> {
         self.hosts.keys().chain(others).filter_map(|node| self.find_public_on(*node))
     }
 
-    /// The addresses behind a cloud's NAT at which the port admits the internet only until its stack's next deploy.
-    pub(crate) fn list_unrestricted(&self) -> Vec<SocketAddr> {
-        let (Some(survey), Some(NetworkMap { ingress, .. })) = (&self.survey, &self.all.map) else { return Vec::new() };
-        let Some(publication) = survey.publications().iter().find(|it| it.service == *self.key) else {
-            return Vec::new();
-        };
-        if publication.scope == PublishScope::Public || !ingress.unrestricted.contains(self.key) {
-            return Vec::new();
-        }
-
-        let mut addresses = self.floating();
-        addresses.retain(|at| ingress.nat_floating.contains(&at.ip()) && !publication.host_ips.contains(&at.ip()));
-        let neighbours = ingress.nat_entries.iter().filter(|node| !self.hosts.contains_key(*node));
-        addresses.extend(neighbours.filter_map(|node| self.find_public_on(*node)));
-        addresses
-    }
-
     /// The best address for a client of node `me`: a floating one, else a public one, else that node's, else a
     /// replica's host's.
     pub(crate) fn best(&self, me: NodeId) -> Option<SocketAddr> {
@@ -227,6 +223,14 @@ impl<'a> ServicePort<'a> {
         let nodes = [me].into_iter().chain(self.hosts.keys().copied());
         let mut firsts = nodes.filter_map(|node| self.on_host(node).first().copied());
         firsts.clone().find(|at| !at.ip().is_loopback()).or_else(|| firsts.next())
+    }
+
+    /// A replica's host whose own firewall keeps this cluster port closed on the other nodes.
+    pub(crate) fn find_filtering_host(&self) -> Option<NodeId> {
+        let survey = self.survey.as_ref()?;
+        let publication = survey.publications().iter().find(|it| it.service == *self.key)?;
+        let filtering = self.hosts.keys().copied().find(|node| survey.is_filtered_on(*node))?;
+        (publication.scope == PublishScope::Subnet).then_some(filtering)
     }
 
     /// The service that has this cluster port on the nodes without a replica, if that is another one.

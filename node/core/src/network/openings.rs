@@ -45,7 +45,7 @@ pub(crate) fn revise(view: &View, header: &NodeHeader) -> Option<Vec<PortOpening
         for alloc in own.filter(|alloc| alloc.ready_once && alloc.holds_resources()) {
             let service = &alloc.replica.service;
             let Some((_, manifest)) = view.stacks().get(&service.stack) else { continue };
-            if has_any_port(alloc, &list_ports(view, service, header)) {
+            if view.admits_internet(service, view.me()) && has_any_port(alloc, &list_ports(view, service, header)) {
                 let opening = PortOpening { service: service.clone(), address, deployed: manifest.deployed };
                 openings.insert(service, opening);
             }

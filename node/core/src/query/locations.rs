@@ -164,7 +164,11 @@ fn port_row(view: &View, key: &ServiceKey, port: &ServicePort<'_>) -> PortRow {
         floating: port.floating().iter().map(ToString::to_string).collect(),
         open: open.by_ref().take(MAX_OPEN_NODES).collect(),
         open_on_more: open.next().is_some(),
-        notes: describe_public(port).into_iter().chain(notes(view, key, port)).collect(),
+        notes: describe_public(port)
+            .into_iter()
+            .chain(describe_moved(view, port))
+            .chain(notes(view, key, port))
+            .collect(),
     }
 }
 
@@ -176,12 +180,31 @@ fn describe_public(port: &ServicePort<'_>) -> Option<String> {
     Some(format!("port {number} is public: it is open to the internet at {addresses}"))
 }
 
+/// Says why a port is not public although its replica runs on an entry.
+fn describe_moved(view: &View, port: &ServicePort<'_>) -> Option<String> {
+    let entry = port.hosts.keys().find(|node| view.sites().is_entry(**node) && port.is_private_only(**node))?;
+    let name = node_name(view, *entry);
+    let publish = if port.cluster_port().is_some() { "x-dunlin.publish: public or " } else { "" };
+    Some(format!(
+        "port {} stays closed to the internet, because its replica has only moved to {name}; \
+         {publish}the constraint node.hostname=={name} opens it",
+        port.spec.published.map_or_else(|| port.spec.name.clone(), |number| number.to_string())
+    ))
+}
+
 /// Says where a cluster port works less well than one would expect.
 fn notes(view: &View, key: &ServiceKey, port: &ServicePort<'_>) -> Vec<String> {
     let Some(number) = port.cluster_port() else { return Vec::new() };
     let mut notes = Vec::new();
     if let Some(rival) = port.outranked_by() {
         notes.push(format!("port {number} is open only on its own hosts; {rival} has it on the others"));
+    }
+    if let Some(node) = port.find_filtering_host().filter(|_| view.nodes().len() > 1) {
+        notes.push(format!(
+            "port {number} is open only on its own hosts, because DOCKER-USER on {} restricts it; \
+             x-dunlin.publish: private opens the others",
+            node_name(view, node)
+        ));
     }
     let mut outside = BTreeSet::new();
     let mut without_vxlan = BTreeSet::new();

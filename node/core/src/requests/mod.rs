@@ -44,7 +44,7 @@ use crate::data::moves::orders;
 use crate::data::{originals, updates};
 use crate::engine::Node;
 use crate::jobs::one_off;
-use crate::network::{cluster_ports, floating};
+use crate::network::{cluster_ports, first_hosts, floating};
 use crate::nodes::{roster, tokens};
 use crate::public_zone::edits as zones;
 use crate::requests::ack::{AckPolicy, Acks, WriteWait};
@@ -365,6 +365,7 @@ impl Node {
         batch.extend(sizes::resume(self.snapshot(), &batch, self.snapshot().stamp(wall)));
         batch.extend(copies::record_levels(&self.view, stack, &levels));
         warnings.extend(updates::record(self.snapshot(), stack, &mut batch, wall));
+        first_hosts::forget_outdated(&self.view, &mut batch);
         Ok((batch, warnings))
     }
 
@@ -465,6 +466,7 @@ impl Node {
         batch.extend(self.forget_origin(stack));
         batch.extend(updates::forget(&self.view, stack, 0));
         batch.extend(crate::images::last::remember(&self.view, stack));
+        first_hosts::forget_outdated(&self.view, &mut batch);
         Ok(stops::end_stops(self.snapshot(), batch))
     }
 

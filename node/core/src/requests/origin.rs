@@ -62,8 +62,7 @@ impl Node {
 
     /// The batch that records a deploy's origin; empty if that is unknown or unchanged.
     ///
-    /// In a cluster with sites, it also marks a stack that is new or deployed whole. A deploy of some services must not
-    /// close the ports of the others.
+    /// In a cluster with sites, it also marks a stack that is new or deployed whole, for nodes of 0.5.0.
     pub(crate) fn record_origin(&self, stack: &StackName, options: &DeployOptions, is_whole: bool) -> Batch {
         let last = self.last_origin(stack);
         let mut next = self.view.next_origin(stack, options).or_else(|| last.clone());

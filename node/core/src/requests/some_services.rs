@@ -149,6 +149,9 @@ impl Node {
             batch.extend(self.forget_origin(stack));
             batch.extend(updates::forget(&self.view, stack, 0));
         }
+        let last_images = crate::images::last::remember(&self.view, stack).into_iter();
+        batch.extend(last_images.filter(|(id, _)| *id == RecordId::last_image(key)));
+        crate::network::first_hosts::forget_outdated(&self.view, &mut batch);
         Ok(stops::end_stops(self.snapshot(), batch))
     }
 

@@ -127,7 +127,7 @@ pub(crate) enum Change {
 ///
 /// Headers and rollout records come first, so that a revision that failed long ago is never briefly in force. The
 /// number of failures that a global service tolerates depends on the number of nodes. Removals only give their stamps.
-const LOADED: [Kind; 37] = [
+const LOADED: [Kind; 38] = [
     Kind::HEADER,
     Kind::REVISION,
     Kind::FAILURE,
@@ -155,6 +155,7 @@ const LOADED: [Kind; 37] = [
     Kind::VIRTUAL_ADDRESS,
     Kind::RESTING_SUBNET,
     Kind::FLOATING_ADDRESS,
+    Kind::FIRST_HOSTS,
     Kind::PUBLIC_ZONE,
     Kind::ROUTE_SETTINGS,
     Kind::CREDENTIAL,
@@ -270,7 +271,11 @@ impl View {
                 self.note_deleted(state, id);
                 self.apply_rollout(state, id)
             }
-            DesiredKind::Stack => self.apply_stack(state, id),
+            DesiredKind::Stack => {
+                self.addressing.deploys += 1;
+                self.apply_stack(state, id)
+            }
+            DesiredKind::FirstHosts => self.apply_first_hosts(state, id),
             DesiredKind::Revision => self.apply_revision(id, record),
             DesiredKind::Failure => self.apply_failure(id, record),
             DesiredKind::Finish => self.apply_finish(state, id),

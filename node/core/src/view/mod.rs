@@ -12,6 +12,7 @@ mod dependency;
 pub(crate) mod ends;
 mod epochs;
 mod faults;
+mod first_hosts;
 pub(crate) mod groups;
 pub(crate) mod headers;
 mod http;

@@ -11,8 +11,8 @@ use core::net::{IpAddr, Ipv4Addr};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AddressClaim, Allocation, FloatingAddress, HostFault, NodeHeader, Phase, PoolChoice, Service, ServiceKey,
-    ServiceSpec, SubnetClaim, TakenPort,
+    AddressClaim, Allocation, FirstHosts, FloatingAddress, HostFault, NodeHeader, Phase, PoolChoice, Service,
+    ServiceKey, ServiceSpec, SubnetClaim, TakenPort,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
@@ -37,6 +37,9 @@ pub(crate) struct Addressing {
     /// Subnets of removed nodes that have no resting-subnet record yet.
     pub(crate) released: BTreeSet<Ipv4Net>,
     pub(crate) floating: BTreeMap<IpAddr, FloatingAddress>,
+    pub(crate) first_hosts: BTreeMap<ServiceKey, FirstHosts>,
+    /// Grows when a stack's manifest changes.
+    pub(crate) deploys: u64,
     /// The last specification of removed services that still have allocations.
     removed: BTreeMap<ServiceKey, Arc<Service>>,
     /// Grows when the network's map changes.
@@ -83,6 +86,7 @@ impl Addressing {
                 && before.reached_address() == after.reached_address()
                 && before.ingress == after.ingress
                 && before.taken_ports == after.taken_ports
+                && before.filtered_ports == after.filtered_ports
                 && has_engine_down(before) == has_engine_down(after)
         });
         if has_other_subnets || !is_same_host {

@@ -45,11 +45,6 @@ impl View {
         })
     }
 
-    /// True if a stack has had no deploy since the cluster has sites. Visitors may depend on any of its open ports.
-    pub(crate) fn predates_sites(&self, stack: &StackName) -> bool {
-        self.stacks().contains_key(stack) && !self.origins.get(stack).is_some_and(|origin| origin.knows_sites)
-    }
-
     /// The node on which the project of a deploy has moved in from Docker Compose, if it has. Once the stack is removed,
     /// only a deploy from its last folder counts as the same project.
     #[must_use]
@@ -99,14 +94,11 @@ impl View {
     }
 
     fn set_origin(&mut self, stack: StackName, origin: Option<Origin>) {
-        let knows_sites = origin.as_ref().is_some_and(|origin| origin.knows_sites);
         let originals = origin.as_ref().map(|origin| origin.originals.as_slice()).unwrap_or_default();
         self.contents.version += u64::from(originals != self.originals_of_stack(&stack));
-        let before = match origin {
+        match origin {
             Some(origin) => self.origins.insert(stack, origin),
             None => self.origins.remove(&stack),
         };
-        // The mark decides which clients the stack's ports admit.
-        self.addressing.map_version += u64::from(before.is_some_and(|origin| origin.knows_sites) != knows_sites);
     }
 }

@@ -195,7 +195,7 @@ impl Firewall {
                 self.has_proxy_table = Some(true);
             }
             // A port must not open before its bans are in force.
-            if self.bans.set_scope(Scope::new(&plan.ingress, &self.facts)) {
+            if self.bans.set_scope(Scope::new(plan, &self.facts)) {
                 let _repair_tries_again = self.update_bans();
             }
         }
@@ -225,6 +225,12 @@ impl Firewall {
             converged.and(updated)?;
         }
         Ok(std::mem::take(&mut self.repairs))
+    }
+
+    /// The cluster ports that the host's `DOCKER-USER` restricts in a way that other hosts would bypass.
+    #[must_use]
+    pub fn filtered_ports(&self) -> &[dunlin_gossip::model::Port] {
+        &self.bans.filtered
     }
 
     fn converge(&mut self) -> Result<(), Error> {

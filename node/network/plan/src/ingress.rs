@@ -39,9 +39,6 @@ pub struct IngressMap {
     pub nat_entries: BTreeSet<NodeId>,
     /// The routed addresses that one of `nat_entries` may own.
     pub nat_floating: BTreeSet<IpAddr>,
-    /// The services whose ports admit all clients at `nat_entries` and `nat_floating`, because their last deploy
-    /// predates the sites.
-    pub unrestricted: BTreeSet<ServiceKey>,
     /// The site of each host that advertises a private address, if that is known.
     pub sites: BTreeMap<NodeId, IpAddr>,
     /// The facts that decide which of those nodes owns each floating address.
@@ -50,8 +47,12 @@ pub struct IngressMap {
     pub ports: BTreeMap<Port, Vec<Publication>>,
     /// The numbers of `ports` that a host has given to its agent, to a process or to a binding in the engine.
     pub bound: BTreeSet<(NodeId, Port)>,
+    /// The ports that a host's own firewall restricts.
+    pub filtered: BTreeSet<(NodeId, Port)>,
     /// The ports that the engine has bound for this node's containers, each with the number inside its container.
     pub bindings: BTreeMap<Port, u16>,
+    /// The bound ports of this node's replicas that admit only clients with a private address.
+    pub private_bindings: BTreeSet<Port>,
     /// The HTTP routes. While there are any, the proxy publishes ports 80 and 443.
     pub http: HttpMap,
 }
@@ -61,11 +62,6 @@ impl IngressMap {
     #[must_use]
     pub fn faces_internet(&self, address: IpAddr) -> bool {
         is_public(address) || self.behind_nat.contains(&address)
-    }
-
-    /// True if a port refuses the clients that a cloud's NAT leads to it, except where it asks for them.
-    fn is_restricted(&self, publication: &Publication) -> bool {
-        publication.scope != PublishScope::Public && !self.unrestricted.contains(&publication.service)
     }
 
     /// The service that has a port at a floating address: one that names the address, or else the one with the lowest
@@ -97,6 +93,8 @@ pub struct Publication {
     pub is_http_proxy: bool,
     /// True if the replicas bind the port on their hosts, and only floating addresses are translated.
     pub is_forwarded: bool,
+    /// The hosts whose own addresses admit clients with a public address, even if `scope` does not ask for that.
+    pub public_hosts: BTreeSet<NodeId>,
 }
 
 impl Publication {
@@ -141,9 +139,10 @@ pub struct IngressPlan {
     pub floating: BTreeSet<IpAddr>,
     /// The entries of `floating` that clients on the internet may reach.
     pub public_floating: BTreeSet<IpAddr>,
-    /// The open ports that only clients with a private address may use, because a cloud's NAT leads the internet to the
-    /// same address.
+    /// The open ports that only clients with a private address may use.
     pub private_only: BTreeSet<(IpAddr, Port)>,
+    /// The ports of processes and of bindings in the engine that only such clients may use at the host's own addresses.
+    pub private_bindings: BTreeSet<Port>,
     /// The subnets of the other hosts with which this host exchanges packets that keep the client's address, each with
     /// that host's pool address.
     pub vxlan_peers: BTreeMap<Ipv4Net, Ipv4Addr>,
@@ -202,6 +201,7 @@ impl IngressPlan {
         let floating = map.ingress.floating.iter().filter(|(_, nodes)| nodes.contains(&me));
         let mut plan = Self { floating: floating.map(|(address, _)| *address).collect(), ..Self::default() };
         plan.bindings.clone_from(&map.ingress.bindings);
+        plan.private_bindings.clone_from(&map.ingress.private_bindings);
         plan.public_floating = plan.floating.iter().copied().filter(|it| map.ingress.faces_internet(*it)).collect();
         for port in map.ingress.ports.keys() {
             let listeners: Vec<Listener> = listeners.iter().filter(|it| it.port == *port).copied().collect();
@@ -213,6 +213,8 @@ impl IngressPlan {
         plan.targets.extend(http::list_own_targets(map, me).map(|target| (Protocol::Tcp, target)));
         if !map.ingress.ports.is_empty() {
             plan.vxlan_peers = planner.vxlan_peers();
+        }
+        if !map.ingress.ports.is_empty() || !plan.private_bindings.is_empty() {
             plan.node_addresses = node_addresses(map);
         }
         plan
@@ -226,7 +228,7 @@ impl IngressPlan {
                 service: publication.service.clone(),
                 addresses: self.floating.clone(),
                 is_open_to_containers: false,
-                backends: planner.backends(publication),
+                backends: planner.backends(publication, survey),
                 is_http_proxy: publication.is_http_proxy,
             };
             let holder = |address| planner.map.ingress.holder_of_floating(address, survey.publications);
@@ -243,7 +245,7 @@ impl IngressPlan {
                     }
                 }
             }
-            if planner.map.ingress.is_restricted(publication) {
+            if publication.scope != PublishScope::Public {
                 let mapped = open.addresses.intersection(&planner.map.ingress.nat_floating);
                 let unnamed = mapped.filter(|address| !publication.host_ips.contains(address));
                 self.private_only.extend(unnamed.map(|address| (*address, survey.port)));
@@ -255,10 +257,9 @@ impl IngressPlan {
                         None => open.addresses.insert(address),
                     };
                 }
-                if planner.is_private_only(publication, hosts) {
-                    let mapped = list_mapped_addresses(planner.ingress).filter(|it| open.addresses.contains(it));
-                    let own = mapped.filter(|address| !self.floating.contains(address));
-                    self.private_only.extend(own.map(|address| (address, survey.port)));
+                if planner.is_private_only(publication) {
+                    let own = open.addresses.difference(&self.floating).filter(|address| !address.is_loopback());
+                    self.private_only.extend(own.map(|address| (*address, survey.port)));
                 }
                 let is_in_the_way = |it: &Listener| it.address.is_ipv4() && !it.address.is_loopback();
                 open.is_open_to_containers = planner.ingress.opens_loopback
@@ -274,7 +275,10 @@ impl IngressPlan {
     /// True if the host needs no rule for cluster ports.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.ports.is_empty() && self.floating.is_empty() && self.vxlan_peers.is_empty()
+        self.ports.is_empty()
+            && self.floating.is_empty()
+            && self.vxlan_peers.is_empty()
+            && self.private_bindings.is_empty()
     }
 
     /// The entry that serves a port at an address.
@@ -335,6 +339,12 @@ impl<'a> PortSurvey<'a> {
         self.map.ingress.bound.contains(&(node, self.port))
     }
 
+    /// True if a host's own firewall restricts the port.
+    #[must_use]
+    pub fn is_filtered_on(&self, node: NodeId) -> bool {
+        self.map.ingress.filtered.contains(&(node, self.port))
+    }
+
     /// True if a replica on this host has the port as a forwarded port.
     #[must_use]
     pub fn is_forwarded_to(&self, node: NodeId) -> bool {
@@ -349,11 +359,11 @@ impl<'a> PortSurvey<'a> {
         holder.map_or_else(Vec::new, |(publication, hosts)| planner.host_addresses(publication, hosts))
     }
 
-    /// True if a host behind a cloud's NAT opens the port only to clients with a private address.
+    /// True if a host opens the port only to clients with a private address.
     #[must_use]
     pub fn is_private_only(&self, node: NodeId) -> bool {
         let Some(planner) = Planner::new(self.map, node) else { return false };
-        planner.holder_of_host(self).is_some_and(|(publication, hosts)| planner.is_private_only(publication, hosts))
+        planner.holder_of_host(self).is_some_and(|(publication, _)| planner.is_private_only(publication))
     }
 }
 
@@ -397,7 +407,11 @@ impl<'a> Planner<'a> {
         let all = survey.publications.iter().zip(&survey.hosts);
         let mut on_hosts = all.filter(|(publication, _)| !publication.is_floating_only());
         let local = on_hosts.clone().find(|(_, hosts)| hosts.contains(&self.me));
-        local.or_else(|| on_hosts.next().filter(|_| survey.port != SSH))
+        // This host must be no way around the firewall of a replica's host, unless the file asks for other hosts.
+        let is_way_around = |(publication, hosts): &(&Publication, &BTreeSet<NodeId>)| {
+            publication.scope == PublishScope::Subnet && hosts.iter().any(|node| survey.is_filtered_on(*node))
+        };
+        local.or_else(|| on_hosts.next().filter(|holder| survey.port != SSH && !is_way_around(holder)))
     }
 
     /// The host's own addresses at which a port opens, unless another program listens there.
@@ -424,11 +438,15 @@ impl<'a> Planner<'a> {
         own.chain(loopback).filter(|address| publication.covers(*address)).collect()
     }
 
-    /// True if the internet reaches this host's private addresses, and must not get this port there.
-    fn is_private_only(&self, publication: &Publication, replica_hosts: &BTreeSet<NodeId>) -> bool {
-        self.map.ingress.nat_entries.contains(&self.me)
-            && self.map.ingress.is_restricted(publication)
-            && !replica_hosts.contains(&self.me)
+    /// True if a port refuses the internet at this host's own addresses. A NAT that no node knows of may lead there.
+    fn is_private_only(&self, publication: &Publication) -> bool {
+        if publication.scope == PublishScope::Public {
+            false
+        } else if publication.is_http_proxy {
+            self.map.ingress.nat_entries.contains(&self.me)
+        } else {
+            !publication.public_hosts.contains(&self.me)
+        }
     }
 
     /// True for a public address, and for an Ethernet address of a node behind a cloud's NAT.
@@ -455,10 +473,14 @@ impl<'a> Planner<'a> {
             && theirs.any(|address| interface.is_on_link(address) || is_same_vpn(interface.address, address))
     }
 
-    fn backends(&self, publication: &Publication) -> Vec<SocketAddrV4> {
+    fn backends(&self, publication: &Publication, survey: &PortSurvey<'_>) -> Vec<SocketAddrV4> {
         let Some(service) = self.map.services.get(&publication.service) else { return Vec::new() };
         let mut with_port = Service { replicas: service.replicas.clone(), ..Service::default() };
         with_port.replicas.retain(|replica| self.find_backend(publication, replica).is_some());
+        if publication.scope == PublishScope::Subnet && with_port.replicas.iter().any(|it| it.node == self.me) {
+            // This host has opened the port for its own replica, and must be no way around another's firewall.
+            with_port.replicas.retain(|replica| replica.node == self.me || !survey.is_filtered_on(replica.node));
+        }
         if with_port.serving().next().is_none() {
             // A replica that is given up still answers until its stop signal, which waits for the other hosts.
             for replica in with_port.replicas.iter_mut().filter(|replica| replica.readiness == Readiness::Stopping) {

@@ -45,6 +45,7 @@ record!(NodeHeader {
         13 => port_openings,
         14 => knows_sites,
         15 => stopped,
+        16 => filtered_ports,
     }
 });
 

@@ -1,12 +1,12 @@
 //! The problems of ports: another program has one, a public one has closed, or a floating address leads to no replica.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use dunlin_gossip::model::{Port, ServiceKey, TakenPort};
+use dunlin_gossip::model::{FirstHosts, Port, ServiceKey, TakenPort};
 use dunlin_network::http::{HTTP, HTTPS};
 
 use super::ProblemRow;
@@ -14,7 +14,7 @@ use crate::contract::ProblemReason;
 use crate::engine::Node;
 use crate::http::routes;
 use crate::network::cluster_ports::can_have_forwarded_ports;
-use crate::network::open_ports::{OpenPorts, is_outside};
+use crate::network::open_ports::{OpenPorts, ServicePort, is_outside};
 use crate::network::openings::find_closures;
 use crate::query::SubjectKind;
 use crate::text::{listed, node_name};
@@ -55,33 +55,51 @@ pub fn port_problems(node: &Node) -> Vec<ProblemRow> {
         }
     }
     rows.extend(unused_addresses(view));
-    rows.extend(list_exposed_ports(view));
+    rows.extend(list_inherited_ports(view));
     rows
 }
 
-/// The services whose ports admit the internet on hosts without a replica, because their last deploy predates the sites.
-fn list_exposed_ports(view: &View) -> Vec<ProblemRow> {
-    if view.sites().entries().is_empty() || !view.stacks().keys().any(|stack| view.predates_sites(stack)) {
+/// The services of an earlier release whose cluster ports have lost clients on the hosts without a replica, until their
+/// next deploy. No node knows whether a router or a cloud leads visitors to one of those.
+fn list_inherited_ports(view: &View) -> Vec<ProblemRow> {
+    let is_current = |key: &ServiceKey, first: &FirstHosts| {
+        first.is_inherited && view.stacks().get(&key.stack).is_some_and(|(_, it)| it.deployed <= first.deployed)
+    };
+    let mut inherited = view.addressing().first_hosts.iter().filter(|(key, first)| is_current(key, first)).peekable();
+    if inherited.peek().is_none() {
         return Vec::new();
     }
 
     let open = OpenPorts::new(view);
     let mut rows = Vec::new();
-    for (key, current) in view.services().iter().filter(|(key, _)| view.predates_sites(&key.stack)) {
-        let exposed = open.of(key, &current.service.spec).flat_map(|port| port.list_unrestricted());
-        // A service can have one number for both protocols.
-        let addresses: BTreeSet<SocketAddr> = exposed.collect();
-        if addresses.is_empty() {
+    for (key, _) in inherited {
+        let Some(current) = view.services().get(key) else { continue };
+        let Some(text) = open.of(key, &current.service.spec).find_map(|port| describe_restriction(view, &port)) else {
             continue;
-        }
-        let text = format!(
-            "is open to the internet on hosts without a replica, at {}; a deploy of the whole stack closes that, \
-             and x-dunlin.publish: public keeps it",
-            listed(addresses.iter().map(ToString::to_string).collect())
-        );
-        rows.push(ProblemRow::new(&ProblemReason::PortExposed, SubjectKind::Service, key.to_string(), text));
+        };
+        let text = format!("since the upgrade, {text}; `dunlin deploy` applies that, or accepts the change");
+        rows.push(ProblemRow::new(&ProblemReason::PortRestricted, SubjectKind::Service, key.to_string(), text));
     }
     rows
+}
+
+/// Says whom the hosts without a replica refuse at a cluster port, and how to admit them.
+fn describe_restriction(view: &View, port: &ServicePort<'_>) -> Option<String> {
+    let number = port.cluster_port()?;
+    let mut others = live_headers(view).map(|(node, _)| node).filter(|node| !port.hosts.contains_key(node));
+    if let Some(node) = port.find_filtering_host() {
+        others.next()?;
+        let name = node_name(view, node);
+        return Some(format!(
+            "other hosts keep port {number} closed, because DOCKER-USER on {name} restricts it; \
+             x-dunlin.publish: private opens it"
+        ));
+    }
+    others.find(|node| port.is_private_only(*node) && port.on_host(*node).iter().any(|at| !at.ip().is_loopback()))?;
+    Some(format!(
+        "hosts without a replica refuse the internet at port {number}; if visitors arrive at those, set \
+         x-dunlin.publish: public"
+    ))
 }
 
 /// The floating addresses that carry no port although containers publish fixed ports. That happens with a stack that an
@@ -142,17 +160,7 @@ pub(super) fn of_service(view: &View, key: &ServiceKey, current: &InForce) -> Op
 
 /// The problem of a service whose ports have closed at a public address, because its replicas have moved.
 pub(super) fn of_closures(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
-    let mut closures = find_closures(view, key);
-    if !closures.is_empty() && view.predates_sites(&key.stack) {
-        // An entry behind a cloud's NAT still admits the internet to such a port while a neighbour has the replica.
-        let open = OpenPorts::new(view);
-        for port in open.of(key, &current.service.spec) {
-            for closure in closures.iter_mut().filter(|closure| port.find_public_on(closure.entry).is_some()) {
-                closure.ports.retain(|closed| Some(*closed) != port.spec.fixed());
-            }
-        }
-        closures.retain(|closure| !closure.ports.is_empty());
-    }
+    let closures = find_closures(view, key);
     let first = closures.first()?;
     let mut closed = Vec::new();
     for closure in &closures {

@@ -155,7 +155,7 @@ fn match_devices(names: &[String], is_negated: bool) -> Option<Match> {
     names.iter().all(is_safe).then(|| one_of("iifname", &quoted, is_negated))
 }
 
-fn parse_ports(values: &[String]) -> Option<Vec<(u16, u16)>> {
+pub(super) fn parse_ports(values: &[String]) -> Option<Vec<(u16, u16)>> {
     values.iter().map(|value| parse_range(value)).collect()
 }
 

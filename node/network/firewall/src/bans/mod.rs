@@ -2,18 +2,20 @@
 //!
 //! A ban in an input chain misses the clients that are forwarded to a container, and sees only the proxy's own port of
 //! the others. A ban in `DOCKER-USER` misses the clients of a proxy. So `copy` copies both kinds into a table that sees
-//! each packet before its translation. `conditions` translates the conditions of one rule.
+//! each packet before its translation. `conditions` translates the conditions of one rule. `filters` finds the other
+//! rules of `DOCKER-USER`, which no copy can enforce for the clients of other hosts.
 
 mod conditions;
 mod copy;
+mod filters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use dunlin_gossip::model::Port;
 use dunlin_netlink::Socket;
-use dunlin_network::IngressPlan;
-use ipnet::IpNet;
+use dunlin_network::HostPlan;
+use ipnet::{IpNet, Ipv4Net};
 
 pub(crate) use self::copy::BanCopy;
 use crate::foreign::{self, ForeignTable, Listing};
@@ -39,11 +41,15 @@ pub(crate) struct Scope {
     /// Each published number with the number in its container. The HTTP proxy counts as a container.
     targets: BTreeSet<(u16, u16)>,
     engine_bridges: BTreeSet<String>,
+    /// The addresses of all containers.
+    pool: Ipv4Net,
 }
 
 impl Scope {
-    pub(crate) fn new(ingress: &IngressPlan, facts: &LocalFacts) -> Self {
-        let mut scope = Self { engine_bridges: facts.engine_bridges.clone(), ..Self::default() };
+    pub(crate) fn new(plan: &HostPlan, facts: &LocalFacts) -> Self {
+        let ingress = &plan.ingress;
+        let mut scope =
+            Self { engine_bridges: facts.engine_bridges.clone(), pool: plan.pools.containers, ..Self::default() };
         for open in &ingress.ports {
             for address in open.addresses.iter().filter(|address| !address.is_loopback()) {
                 scope.cluster_ports.insert((*address, open.port), open.is_proxied_at(*address));
@@ -101,6 +107,8 @@ pub(crate) struct Bans {
     /// The other programs' rules, as last read.
     foreign: Vec<ForeignTable>,
     ipsets: Ipsets,
+    /// The cluster ports that `foreign` restricts by more than bans.
+    pub(crate) filtered: Vec<Port>,
     /// True if another program has changed a rule since `foreign` was read.
     needs_read: bool,
     /// True if another program has changed a rule since `table` was last found intact.
@@ -120,6 +128,7 @@ impl Bans {
             scope: Scope::default(),
             foreign: Vec::new(),
             ipsets: Ipsets::default(),
+            filtered: Vec::new(),
             needs_read: true,
             needs_check: false,
             needs_build: true,
@@ -159,6 +168,7 @@ impl Bans {
         }
 
         if self.needs_build {
+            self.filtered = filters::list_filtered(config, &self.scope, &self.foreign);
             let copy = BanCopy::build(config, &self.scope, &self.foreign, &mut self.ipsets, socket)?;
             self.size = copy.contents.is_some().then_some(copy.address_count);
             match copy.contents {

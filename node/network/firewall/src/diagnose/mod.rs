@@ -171,7 +171,7 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
     findings.extend(find_cut_off_guests(config, &links, &tables));
     let unreadable = tables.iter().filter(|table| table.listing == Listing::Failed);
     findings.extend(unreadable.map(|table| Finding::TableUnreadable(table.name.clone())));
-    let scope = Scope::new(&plan.ingress, &LocalFacts::default());
+    let scope = Scope::new(plan, &LocalFacts::default());
     if !scope.is_empty() {
         let copy = BanCopy::build(config, &scope, &tables, &mut Ipsets::default(), &mut socket)?;
         findings.extend(copy.skipped.into_iter().map(Finding::BanSkipped));

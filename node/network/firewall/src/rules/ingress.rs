@@ -25,6 +25,8 @@ const PRIVATE_IPV6: &str = "{ fc00::/7, fe80::/10 }";
 // These chains run before connection tracking, which has the priority -200.
 const RAW_PREROUTING: &str = "type filter hook prerouting priority -310";
 const RAW_OUTPUT: &str = "type filter hook output priority -310";
+// This chain runs after connection tracking, and before all destination NAT.
+const BEFORE_NAT: &str = "type filter hook prerouting priority -150";
 // This chain runs after all destination NAT, and before the routing decision.
 const STEER: &str = "type filter hook prerouting priority -90";
 const AFTER_NAT: &str = "type filter hook postrouting priority 200";
@@ -99,6 +101,7 @@ impl Builder<'_> {
         }
         self.add_ports();
         self.add_translation();
+        self.add_private_bindings();
         self.add_filters();
         self.add_steering();
         if !self.plan.ingress.vxlan_peers.is_empty() {
@@ -166,6 +169,28 @@ impl Builder<'_> {
             rules.push(format!("{is_outsider} {family} daddr . meta l4proto . th dport @{set} return"));
         }
         rules
+    }
+
+    /// Drops the new connections from the internet to the bound ports that admit only private clients.
+    fn add_private_bindings(&mut self) {
+        let ports = &self.plan.ingress.private_bindings;
+        if ports.is_empty() {
+            return;
+        }
+        let ports = ports.iter().map(|port| format!("{} . {}", port.protocol.as_str(), port.number));
+        self.contents.add_set("private_bindings", "type inet_proto . inet_service", ports);
+        let Self { bridges, tunnel, vxlan, .. } = self;
+        let is_for_binding = "ct state new meta l4proto . th dport @private_bindings fib daddr type local";
+        let rules = rules![
+            "iifname {{ \"lo\", {tunnel}, {vxlan} }} return",
+            "ip saddr @nodes return",
+            "ip6 saddr @nodes6 return",
+            "iifname {bridges} return",
+            "iifname @engine_bridges return",
+            "ip saddr != {PRIVATE_IPV4} ip daddr != @floating {is_for_binding} drop",
+            "ip6 saddr != {PRIVATE_IPV6} ip6 daddr != @floating6 {is_for_binding} drop",
+        ];
+        self.contents.add_base_chain("check_bindings", BEFORE_NAT, rules);
     }
 
     fn add_translation(&mut self) {

@@ -107,6 +107,27 @@ fn ban_in_the_input_chain_closes_every_path_until_it_is_lifted() {
 }
 
 #[test]
+fn ports_are_filtered_by_the_rules_of_docker_user_that_another_host_would_bypass() {
+    let mut host = lab!(Entrances::new());
+    let cases: [(&str, &[u16]); 9] = [
+        ("-i eth0 ! -s 192.0.2.50 -p tcp -m conntrack --ctorigdstport 81 --ctdir ORIGINAL", &[81]),
+        ("! -s 192.0.2.50 -p tcp --dport 8000", &[81, 82]),
+        ("-i eth0 -s 192.0.2.9", &[81, 82, 443]),
+        ("-i eth0 -p udp", &[]),
+        ("-s 192.0.2.9 -p tcp --dport 8000", &[]),
+        ("-m conntrack --ctstate INVALID", &[]),
+        ("-d 203.0.113.7", &[]),
+        ("-i docker0", &[]),
+        ("-o eth0", &[]),
+    ];
+    for (conditions, expected) in cases {
+        host.change(&format!("iptables -F DOCKER-USER; iptables -I DOCKER-USER {conditions} -j DROP"));
+        let filtered: Vec<u16> = host.lab.one.firewall.filtered_ports().iter().map(|port| port.number).collect();
+        assert_eq!(filtered, expected, "{conditions}");
+    }
+}
+
+#[test]
 fn jail_of_fail2ban_closes_its_ports_and_open_connections_with_one_rule_for_all_addresses() {
     let mut host = lab!(Entrances::new());
     let earlier = host.lab.lan.open_any(ROUTE, &host.servers);

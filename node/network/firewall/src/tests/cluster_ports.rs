@@ -187,6 +187,19 @@ fn private_only_port_refuses_a_public_client_and_serves_a_private_one() {
 }
 
 #[test]
+fn private_binding_drops_a_public_client_and_serves_a_private_one() {
+    let (mut lab, _near, _far) = lab!(with_containers());
+    let server = lab.one.net.listen(80);
+    lab.lan.open("192.0.2.1:80", &server);
+    lab.edit(|plan| plan.ingress.private_bindings.extend([Port { protocol: Protocol::Tcp, number: 80 }]));
+    assert!(lab.lan.is_dropped("192.0.2.1:80"));
+
+    lab.lan.run("ip address add 172.31.0.9/32 dev eth0; ip route add 192.0.2.1 dev eth0 src 172.31.0.9");
+    lab.one.net.run("ip route add 172.31.0.9 dev eth0");
+    assert_eq!(lab.lan.open("192.0.2.1:80", &server).seen_as, ip("172.31.0.9"));
+}
+
+#[test]
 fn listener_of_another_program_wins_at_the_hosts_address_but_not_at_a_floating_one() {
     let (mut lab, _near, far) = lab!(with_containers());
     lab.one.net.run("ip address add 192.0.2.50/32 dev eth0");

@@ -69,6 +69,7 @@ impl Cluster {
             service: key(name),
             is_http_proxy: false,
             is_forwarded: false,
+            public_hosts: hosts.iter().map(|on| node(*on)).collect(),
             scope,
             host_ips: Vec::new(),
             prefers_own_host: false,
@@ -183,9 +184,26 @@ fn floating_address_behind_a_clouds_nat_counts_as_public() {
 }
 
 #[test]
-fn entry_behind_nat_admits_the_internet_only_to_own_replicas_and_public_ports() {
+fn neighbour_opens_no_default_port_that_the_replicas_host_filters() {
     let mut cluster = Cluster::on_two_lans();
-    cluster.0.ingress.nat_entries = [node(1), node(2)].into();
+    cluster.publish("shop/db", 5432, &[1]);
+    cluster.publish("shop/api", 81, &[1]).scope = PublishScope::Private;
+    cluster.0.ingress.filtered = [(node(1), tcp(5432)), (node(1), tcp(81))].into();
+    assert!(cluster.plan(1).find(ip("192.168.1.1"), tcp(5432)).is_some());
+    assert_eq!([5432, 81].map(|port| cluster.plan(2).find(ip("192.168.1.2"), tcp(port)).is_some()), [false, true]);
+}
+
+#[test]
+fn host_of_a_second_replica_passes_no_client_to_a_host_that_filters() {
+    let mut cluster = Cluster::on_two_lans();
+    cluster.publish("shop/db", 5432, &[1, 2]);
+    cluster.0.ingress.filtered = [(node(1), tcp(5432))].into();
+    assert_eq!([1, 2].map(|on| cluster.plan(on).ports[0].backends.len()), [2, 1]);
+}
+
+#[test]
+fn neighbour_admits_the_internet_only_to_public_ports() {
+    let mut cluster = Cluster::on_two_lans();
     cluster.publish("shop/db", 5432, &[1]);
     cluster.publish("shop/web", 80, &[1]).scope = PublishScope::Public;
     cluster.publish("shop/api", 81, &[1]).scope = PublishScope::Private;
@@ -208,9 +226,6 @@ fn routed_address_of_an_entry_behind_nat_admits_the_internet_only_to_ports_that_
     cluster.publish("shop/web", 80, &[1]).scope = PublishScope::Public;
     cluster.publish("shop/api", 81, &[1]).host_ips = vec![ip(FLOATING)];
     assert_eq!(cluster.plan(1).private_only, [(ip(FLOATING), tcp(5432))].into());
-
-    cluster.0.ingress.unrestricted.extend(dunlin_gossip::model::ServiceKey::parse("shop/db"));
-    assert!(cluster.plan(1).private_only.is_empty());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Ports that the internet reaches: how listings name them, and the problem when one closes.
 
 use dunlin_gossip::model::{ConstraintOp, Exposure, InterfaceAddress, Taint};
+use dunlin_gossip::wire::{Kind, Record};
 
 use super::*;
 use crate::contract::OrderEdit;
@@ -171,49 +172,116 @@ fn update_that_moves_the_replica_does_not_accept_its_own_closure() {
     assert_eq!(closures(&cluster, 0), [CLOSED]);
 }
 
-/// Returns a cluster in which `web` has run on the entry `n1` since before the sites were known.
-fn serve_before_sites() -> Cluster {
-    let mut cluster = without_sites();
-    allow_only(&mut cluster, 1);
-    deploy_and_wait(&mut cluster, web(1), 1);
-    assert_eq!(node(&cluster, 0).gossip().state().value(&RecordId::origin(&stack())), None);
-    learn_sites(&mut cluster);
-    wait_for_web_on(&mut cluster, 1);
-    cluster
+/// True if the map that the agent of host `n` has got keeps the internet from a port.
+fn is_restricted_on(cluster: &Cluster, n: usize) -> bool {
+    let map = cluster.hosts[n].map.as_ref().expect("a map");
+    let plan = dunlin_network::IngressPlan::new(map, id(n), &Default::default());
+    !plan.private_only.is_empty() || !plan.private_bindings.is_empty()
 }
 
-fn list_exposures(cluster: &Cluster) -> Vec<String> {
-    let rows = query::problems(node(cluster, 0), cluster.wall()).into_iter();
-    rows.filter(|row| row.reason == "port-exposed").map(|row| format!("{}: {}", row.severity, row.text)).collect()
-}
-
-/// True if the map that the agent of `n2` has got keeps the internet from a port.
-fn is_restricted_on_neighbour(cluster: &Cluster) -> bool {
-    let map = cluster.hosts[2].map.as_ref().expect("a map");
-    !dunlin_network::IngressPlan::new(map, id(2), &Default::default()).private_only.is_empty()
+/// Starts a service on host `from`, and moves it to host `to`.
+fn start_and_move(cluster: &mut Cluster, service: Service, from: usize, to: usize) {
+    allow_only(cluster, from);
+    deploy_and_wait(cluster, service, 1);
+    wait_for_web_on(cluster, from);
+    assert!(!is_restricted_on(cluster, from));
+    allow_only(cluster, to);
+    let set = vec![Taint::parse("hot:no-execute").expect("a taint")];
+    order(cluster, from, OrderEdit::Taint { set, remove: Vec::new() });
+    wait_for_web_on(cluster, to);
 }
 
 #[test]
-fn port_that_predates_the_sites_stays_public_with_a_warning_until_the_next_deploy() {
-    let mut cluster = serve_before_sites();
-    assert!(!is_restricted_on_neighbour(&cluster));
-    let note = port_of_web(&cluster).notes.remove(0);
-    assert!(note.contains("198.51.100.1:80") && note.contains("198.51.100.2:80"), "{note}");
-    let warning = "warning: is open to the internet on hosts without a replica, at 198.51.100.2:80; a deploy of the \
-                   whole stack closes that, and x-dunlin.publish: public keeps it";
-    assert_eq!(list_exposures(&cluster), [warning]);
+fn port_of_a_home_stays_private_on_an_entry_until_its_file_names_that_host() {
+    let mut bound = web(1);
+    bound.spec.cluster_ports.clear();
+    for mut service in [web(1), bound] {
+        let mut cluster = home_and_cloud();
+        start_and_move(&mut cluster, service.clone(), 0, 1);
+        written(&cluster.deploy(0, &[("web", service.clone())]));
+        cluster.run(Duration::from_secs(5));
+        assert!(is_restricted_on(&cluster, 1));
+        let note = port_of_web(&cluster).notes.remove(0);
+        assert!(note.starts_with("port 80 stays closed to the internet"), "{note}");
+
+        let attribute = "node.hostname".into();
+        service.spec.constraints.push(Constraint { attribute, op: ConstraintOp::Equal, value: "n1".into() });
+        written(&cluster.deploy(0, &[("web", service)]));
+        cluster.until("it is public", 30, |f| !is_restricted_on(f, 1));
+    }
+}
+
+#[test]
+fn public_port_is_public_on_the_next_entry_too() {
+    let mut cluster = home_and_cloud();
+    start_and_move(&mut cluster, web(1), 1, 2);
+    assert_eq!([1, 2].map(|n| is_restricted_on(&cluster, n)), [true, false]);
+}
+
+#[test]
+fn port_that_a_deploy_has_found_at_home_is_no_longer_public() {
+    let mut cluster = serve_on_entry(web(1));
+    evict_to(&mut cluster, 0);
+    written(&cluster.deploy(0, &[("web", web(1))]));
+    allow_only(&mut cluster, 2);
+    cluster.kill(0);
+    wait_for_web_on(&mut cluster, 2);
+    assert!(is_restricted_on(&cluster, 2));
+}
+
+#[test]
+fn port_with_replicas_at_home_and_on_entries_stays_public_through_an_update() {
+    let mut cluster = home_and_cloud();
+    let mut service = web(3);
+    service.spec.placing.max_per_node = Some(1);
+    deploy_and_wait(&mut cluster, service.clone(), 3);
+    service.spec.environment.insert("VERSION".into(), "2".into());
+    written(&cluster.deploy(0, &[("web", service)]));
+    cluster.run(Duration::from_secs(60));
+    assert_eq!([0, 1, 2].map(|n| is_restricted_on(&cluster, n)), [false; 3]);
+}
+
+#[test]
+fn moved_port_stays_private_while_its_removed_service_stops() {
+    let mut cluster = home_and_cloud();
+    start_and_move(&mut cluster, web(1), 0, 1);
+    let request = Request::Remove { stack: stack(), ack: Ack::All, timeout: Duration::from_secs(5) };
+    let request = cluster.request(0, request);
+    written(&cluster.reply(request));
+    assert!(!node(&cluster, 1).view().admits_internet(&key("web"), id(1)));
+}
+
+#[test]
+fn without_sites_only_the_hosts_that_a_deploy_has_printed_admit_the_internet() {
+    let mut cluster = without_sites();
+    let list_restricted = |cluster: &Cluster| [0, 1, 2].map(|n| is_restricted_on(cluster, n));
+    start_and_move(&mut cluster, web(1), 0, 1);
+    assert_eq!(list_restricted(&cluster), [false, true, true]);
 
     written(&cluster.deploy(0, &[("web", web(1))]));
-    cluster.until("the neighbour refuses the internet", 5, is_restricted_on_neighbour);
-    assert_eq!(port_of_web(&cluster).notes, ["port 80/tcp is public: it is open to the internet at 198.51.100.1:80"]);
-    assert_eq!(list_exposures(&cluster), [""; 0]);
-    assert_eq!(cluster.hosts[1].starts.len(), 1);
+    cluster.until("the deploy counts", 5, |f| list_restricted(f) == [false, false, true]);
+    assert_eq!(list_restrictions(&cluster), [""; 0]);
+}
+
+fn list_restrictions(cluster: &Cluster) -> Vec<String> {
+    let rows = query::problems(node(cluster, 0), cluster.wall()).into_iter();
+    rows.filter(|row| row.reason == "port-restricted").map(|row| row.text).collect()
 }
 
 #[test]
-fn port_that_predates_the_sites_does_not_close_when_its_replica_moves_to_a_neighbour() {
-    let mut cluster = serve_before_sites();
-    evict_to(&mut cluster, 2);
-    assert_eq!(closures(&cluster, 0), [""; 0]);
-    assert!(list_exposures(&cluster)[0].contains("at 198.51.100.1:80;"));
+fn port_of_an_earlier_release_is_a_problem_until_the_next_deploy() {
+    let mut cluster = without_sites();
+    deploy_and_wait(&mut cluster, web(1), 1);
+    cluster.run(Duration::from_secs(5));
+    for n in 0..3 {
+        cluster.kill_agent(n);
+        let before = cluster.hosts[n].disk.len();
+        cluster.hosts[n].disk.retain(|_, bytes| Record::read(bytes).expect("own bytes").id().kind != Kind::FIRST_HOSTS);
+        assert!(cluster.hosts[n].disk.len() < before);
+    }
+    (0..3).for_each(|n| cluster.boot(n));
+    cluster.until("it is listed", 60, |f| list_restrictions(f).concat().contains("refuse the internet at port 80/tcp"));
+
+    written(&cluster.deploy(0, &[("web", web(1))]));
+    cluster.until("it is accepted", 5, |f| list_restrictions(f).is_empty());
 }
