@@ -192,6 +192,7 @@ fn private_binding_drops_a_public_client_and_serves_a_private_one() {
     let server = lab.one.net.listen(80);
     lab.lan.open("192.0.2.1:80", &server);
     lab.edit(|plan| plan.ingress.private_bindings.extend([Port { protocol: Protocol::Tcp, number: 80 }]));
+    lab.apply();
     assert!(lab.lan.is_dropped("192.0.2.1:80"));
 
     lab.lan.run("ip address add 172.31.0.9/32 dev eth0; ip route add 192.0.2.1 dev eth0 src 172.31.0.9");
