@@ -1,4 +1,5 @@
 name: bank
+x-shared: &shared {type: bind, source: /shared, target: /shared, read_only: true, x-dunlin: {shared: true}}
 x-store: &store
   image: localhost/app:1
   environment: [VERSION]
@@ -11,11 +12,11 @@ services:
   client:
     image: localhost/app:1
     command: [web, volume, folder, unnamed, file]
-    volumes: ["/shared:/shared:ro"]
+    volumes: [*shared]
     deploy: {mode: global}
-  volume: {<<: *store, volumes: ["/shared:/shared:ro", "data:/data"]}
-  folder: {<<: *store, volumes: ["/shared:/shared:ro", "./data:/data"]}
-  unnamed: {<<: *store, volumes: ["/shared:/shared:ro"], image: "localhost/app-with-volume:1"}
-  file: {<<: *store, volumes: ["/shared:/shared:ro", "./rows:/data/rows"]}
+  volume: {<<: *store, volumes: [*shared, "data:/data"]}
+  folder: {<<: *store, volumes: [*shared, "./data:/data"]}
+  unnamed: {<<: *store, volumes: [*shared], image: "localhost/app-with-volume:1"}
+  file: {<<: *store, volumes: [*shared, "./rows:/data/rows"]}
 volumes:
   data:

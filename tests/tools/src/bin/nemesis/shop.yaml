@@ -1,4 +1,5 @@
 name: shop
+x-shared: &shared {type: bind, source: /shared, target: /shared, read_only: true, x-dunlin: {shared: true}}
 services:
   web:
     image: localhost/app:1
@@ -8,11 +9,11 @@ services:
   client:
     image: localhost/app:1
     command: [web]
-    volumes: ["/shared:/shared:ro"]
+    volumes: [*shared]
     deploy: {mode: global}
   leader:
     image: localhost/app:1
     environment: [VERSION]
-    volumes: ["/shared:/shared:ro"]
+    volumes: [*shared]
     stop_grace_period: 3s
     x-dunlin: {partition: majority}
