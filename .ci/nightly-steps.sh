@@ -185,7 +185,7 @@ step_routes() {
   DUNLIN_SYSTEMD=1 test_on_hosts --include-ignored "${route_tests[@]}"
 }
 
-# Rented servers and a home behind NAT, as a visitor sees them, and their upgrade from 0.5.0
+# Rented servers and a home behind NAT, as a visitor sees them and beside Docker, and their upgrade from 0.5.0
 step_sites() {
   prepare_hosts
   DUNLIN_PREVIOUS_RELEASE=$(.ci/previous)

@@ -29,6 +29,8 @@ fn removed_node_cannot_rejoin_and_its_replicas_move() {
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let id = cluster.nodes[3].json(&["status"]).expect("status")["node"].as_str().expect("an id").to_owned();
 
+    let node_key = std::fs::read(cluster.nodes[3].dir.join("keys/node")).expect("its keys");
+
     // Invalid removals are refused with advice.
     let unknown = error_of(&cluster, 0, &["node", "rm", "n9"], 2);
     assert!(unknown.contains("there is no node n9") && unknown.contains("n1, n2, n3, n4"), "{unknown}");
@@ -57,11 +59,19 @@ fn removed_node_cannot_rejoin_and_its_replicas_move() {
     let again = error_of(&cluster, 1, &["node", "rm", "n4"], 2);
     assert!(again.contains("removed already") || again.contains("no node n4"), "{again}");
 
-    // The next boot knows of the removal without any peer, and no token readmits the node's keys.
+    // It has deleted the cluster's keys and records. The next boot knows of the removal without any peer.
+    let dir = cluster.nodes[3].dir.clone();
+    for name in ["keys", "state.redb", "twin"] {
+        assert!(!dir.join(name).exists(), "{name}");
+    }
     cluster.start_agent(3);
     assert_eq!(cluster.wait_for_exit(3), Some(1));
-    assert!(cluster.nodes[3].log().contains("was removed from the cluster"));
-    std::fs::remove_file(cluster.nodes[3].dir.join("keys/cluster")).expect("half of its keys");
+    assert!(cluster.nodes[3].log().contains("was removed from the cluster; to use this host again"));
+
+    // No token readmits a copy of the node's keys.
+    std::fs::remove_file(dir.join("removed")).expect("its mark");
+    std::fs::create_dir(dir.join("keys")).expect("a folder");
+    std::fs::write(dir.join("keys/node"), node_key).expect("half of its keys");
     cluster.start_agent(3);
     assert_eq!(cluster.wait_for_exit(3), Some(1));
     let log = cluster.nodes[3].log();
@@ -109,6 +119,7 @@ fn node_removed_while_down_is_rejected_by_restarted_peers() {
     cluster.start_agent(2);
     assert_eq!(cluster.wait_for_exit(2), Some(1));
     assert!(cluster.nodes[2].log().contains("was removed from the cluster"), "{}", cluster.nodes[2].log());
+    assert!(!cluster.nodes[2].dir.join("keys").exists());
     until("its workloads to stop", TIMEOUT, || match processes_in(&cluster.nodes[2].dir).as_slice() {
         [] => Ok(()),
         left => Err(format!("{left:?}")),

@@ -1,12 +1,14 @@
 //! Real hosts at several sites, seen by a visitor on the internet.
 
-use std::net::Ipv4Addr;
+mod port_matrix;
+mod rented;
+
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::env::dunlin;
-use dunlin_tests::https::{can_run, start_pebble};
 use dunlin_tests::site::{HOME_ROUTER, Machine, Site, Uplink, can_run_systemd, public_address};
 use dunlin_tests::wait::until;
 
@@ -34,31 +36,16 @@ services:
   worker: {<<: *server, deploy: {replicas: 4, placement: {preferences: [spread: node.labels.zone]}}}
 volumes: {data: }";
 
-/// A resolver that asks the provider of example.com, and follows its delegations.
-const UNBOUND: &str = "server:
-  username: ''
-  chroot: ''
-  directory: /etc
-  pidfile: ''
-  use-syslog: no
-  do-ip6: no
-  interface: 0.0.0.0
-  interface-automatic: yes
-  access-control: 0.0.0.0/0 allow
-  module-config: iterator
-auth-zone:
-  name: example.com
-  zonefile: /etc/example.com.zone
-  for-downstream: no
-";
-
 /// Installs the first host, and the others with the join line that it prints.
 fn join_by_printed_line(site: &Site) {
     site.start_engines(site.hosts.len());
-    let printed = site.hosts[0].sh("dunlin install 2>&1");
+    let first = &site.hosts[0];
+    let options = if first.uplink == Uplink::PublicAndPrivate { "--advertise 10.0.0.1:7400" } else { "" };
+    let printed = first.sh(&format!("dunlin install {options} 2>&1"));
     let line = printed.lines().find_map(|line| line.split_once("--join ")).expect("a join line").1;
-    // A cloud host cannot know its public address yet, and asks for this replacement.
-    let line = line.replace(&site.hosts[0].address.to_string(), &public_address(1).to_string());
+    // A cloud host cannot know its public address yet, and asks for this replacement at other sites.
+    let seed = if first.uplink == Uplink::Cloud { public_address(1) } else { first.address };
+    let line = line.replace(&first.address.to_string(), &seed.to_string());
     for host in &site.hosts[1..] {
         host.sh(&format!("dunlin install --join {line}"));
     }
@@ -86,85 +73,13 @@ fn wait_for_entries(site: &Site, count: usize) {
     });
 }
 
-/// Creates the records that dunlin has printed, and gives all machines a resolver on the laptop.
-fn delegate(site: &Site, printed: &str) {
-    let visitor = &site.laptop;
-    let is_record = |line: &&str| matches!(line.split_whitespace().nth(1), Some("NS" | "A" | "CNAME"));
-    let records: Vec<&str> = printed.lines().map(str::trim).filter(is_record).collect();
-    let apex = "$TTL 3600\nexample.com. SOA ns.example.net. admin.example.net. 1 60 60 60 60";
-    visitor.write("/etc/example.com.zone", format!("{apex}\n{}\n", records.join("\n")));
-    visitor.write("/etc/unbound.conf", UNBOUND);
-    visitor.write("/etc/resolv.conf", "nameserver 127.0.0.1\n");
-    visitor.start_daemon("unbound", &["unbound", "-d", "-c", "/etc/unbound.conf"]);
-    let to_switch = format!("ip daddr {} meta l4proto {{ tcp, udp }} th dport 53", site.switch.address);
-    site.switch.sh(&format!("nft 'add rule ip internet inward {to_switch} dnat to {}'", visitor.address));
-}
-
-/// Waits until a new visitor gets this page from each address that the name has. Returns those addresses.
-fn wait_for_page(visitor: &Machine, wanted: &str) -> Vec<Ipv4Addr> {
-    until(&format!("the page {wanted:?}"), 2 * TIMEOUT, || {
-        let answer = visitor.run("dig", &["+short", "+time=2", "+tries=1", "shop.example.com"])?;
-        let addresses: Vec<Ipv4Addr> = answer.lines().filter_map(|line| line.parse().ok()).collect();
-        for address in &addresses {
-            let page = visit(visitor, *address)?;
-            if page != wanted {
-                return Err(format!("{address}: {page}"));
-            }
-        }
-        if addresses.is_empty() { Err(answer + &visitor.log("unbound")) } else { Ok(addresses) }
-    })
-}
-
-fn visit(visitor: &Machine, address: Ipv4Addr) -> Result<String, String> {
-    let route = format!("shop.example.com::{address}:");
+fn visit(visitor: &Machine, name: &str, address: impl Into<IpAddr>) -> Result<String, String> {
+    let route = match address.into() {
+        IpAddr::V4(address) => format!("{name}::{address}:"),
+        IpAddr::V6(address) => format!("{name}::[{address}]:"),
+    };
     let options = ["-fsSL", "--max-time", "1", "--cacert", "/root/ca.pem", "--connect-to", &route];
-    visitor.run("curl", &[&options[..], &["http://shop.example.com/"]].concat())
-}
-
-#[test]
-#[ignore = "takes five minutes"]
-fn visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_servers() {
-    let name = "visitor_gets_the_page_with_its_data_after_each_power_cut_of_three_rented_servers";
-    if !can_run_systemd(name) || !can_run(name, &["unbound"]) {
-        return;
-    }
-    let mut site = Site::across(&[Uplink::Cloud; 3]);
-    join_by_printed_line(&site);
-    wait_for_entries(&site, 3);
-    site.hosts[0].sh("dunlin volume protect failover");
-    start_pebble(&site, &site.laptop, 90 * 86_400);
-    site.hosts[0].deploy("shop", SHOP);
-    delegate(&site, &site.hosts[0].sh("dunlin address add in.example.com"));
-
-    for cut in ["home", "other", "home"] {
-        let page = format!("written before a cut of the {cut}");
-        inside(&site.hosts[0], "shop/web", &format!("echo {page} >/data/index.html; sync"));
-        let home = host_of(&site, "shop/web");
-        wait_for_writes(&site.hosts[home], "shop_data");
-        until_shown(&site.hosts[home], &["whatif", "--lose-any"], "each application would survive");
-        until("all entries", TIMEOUT, || match wait_for_page(&site.laptop, &page) {
-            all if all.len() == 3 => Ok(()),
-            some => Err(format!("{some:?}")),
-        });
-
-        let lost = if cut == "home" { home } else { (home + 1) % 3 };
-        let began = Instant::now();
-        site.cut_power(lost);
-        let addresses = wait_for_page(&site.laptop, &page);
-        eprintln!("the page is back {:.1?} after a power cut of the {cut}", began.elapsed());
-        assert_eq!(addresses.len(), 2, "{addresses:?}");
-        site.boot(lost);
-        site.wait_for_engines();
-    }
-
-    assert!(site.laptop.log("pebble").contains("Issued certificate"));
-    for number in 1..=3 {
-        let server = format!("@{}", public_address(number));
-        for name in ["web.shop.dunlin.internal", "example.org"] {
-            let reply = site.laptop.run("dig", &[&server, name]).unwrap();
-            assert!(reply.contains("status: REFUSED"), "{reply}");
-        }
-    }
+    visitor.run("curl", &[&options[..], &[&format!("http://{name}/")]].concat())
 }
 
 #[test]
@@ -184,12 +99,17 @@ fn site_on_the_only_server_answers_each_request_while_the_home_is_offline() {
     inside(server, "shop/web", "echo open >/data/index.html; sync");
     wait_for_writes(server, "shop_data");
     until_shown(server, &["problems"], "visitors reach only h1");
-    until("the page", TIMEOUT, || visit(&site.laptop, public_address(1)));
+    until("the page", TIMEOUT, || visit(&site.laptop, "shop.example.com", public_address(1)));
 
     let keep_visiting = |duration| {
         let began = Instant::now();
         while began.elapsed() < duration {
-            assert_eq!(visit(&site.laptop, public_address(1)).as_deref(), Ok("open"), "after {:?}", began.elapsed());
+            assert_eq!(
+                visit(&site.laptop, "shop.example.com", public_address(1)).as_deref(),
+                Ok("open"),
+                "after {:?}",
+                began.elapsed()
+            );
         }
     };
     site.set_home_uplink(false);

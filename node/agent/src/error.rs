@@ -82,4 +82,7 @@ pub enum AgentError {
     /// The core reported a fatal error.
     #[error("the agent stops: {0}")]
     Fatal(String),
+    /// The node was removed from its cluster.
+    #[error("the agent stops: {0}")]
+    Removed(String),
 }

@@ -22,6 +22,7 @@ mod faults;
 mod http;
 pub mod identity;
 mod images;
+pub mod kept_data;
 mod keyring;
 mod load;
 pub mod network;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use dunlin_drivers::quit;
 use dunlin_host::open_files;
-use dunlin_transport::{Credentials, NodeKeys};
 
 use crate::identity::lock::{DataLock, LockError};
+use crate::identity::removed::load_identity;
 use crate::identity::setup::SetupError;
 
 /// Why processes may still run.
@@ -39,16 +39,13 @@ pub enum ShutdownError {
 /// # Errors
 /// [`ShutdownError`], in one line with the remedy.
 pub fn stop_processes(data: &Path) -> Result<(), ShutdownError> {
-    let keys = NodeKeys::load(data).map_err(SetupError::from)?;
-    let (Some(keys), Some(credentials)) = (keys, Credentials::load(data).map_err(SetupError::from)?) else {
-        return Err(ShutdownError::NoNode(data.to_owned()));
-    };
+    let Some((cluster, node)) = load_identity(data)? else { return Err(ShutdownError::NoNode(data.to_owned())) };
     let _lock = DataLock::take(data).map_err(|error| match error {
         LockError::Held { holder, .. } => ShutdownError::AgentRuns(holder),
         LockError::Io { .. } => SetupError::from(error).into(),
     })?;
     open_files::raise();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let left = runtime.block_on(quit::stop_processes(data, credentials.cluster, keys.id()))?;
+    let left = runtime.block_on(quit::stop_processes(data, cluster, node))?;
     if left.is_empty() { Ok(()) } else { Err(ShutdownError::StillRunning(left)) }
 }

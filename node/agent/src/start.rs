@@ -36,6 +36,7 @@ use crate::error::AgentError;
 use crate::identity::certificates::{self, CertManager};
 use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};
 use crate::identity::lock::{DataLock, LockError};
+use crate::identity::setup::SetupError;
 use crate::identity::setup::{self, Membership};
 use crate::identity::standing::Standing;
 use crate::identity::{lan, seeds, turned_away};
@@ -94,6 +95,11 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
     let ended = run_boots(&settings, &mut lock);
     if let Err(error) = &ended {
         turned_away::turn_away_if_duplicate(&settings, error);
+    }
+    if matches!(ended, Err(AgentError::Removed(_) | AgentError::Setup(SetupError::Removed { .. })))
+        && let Err(error) = crate::identity::removed::delete_secrets(&settings.data_dir)
+    {
+        tracing::error!(%error, "this removed node still has secrets of the cluster; run `dunlin uninstall`");
     }
     ended
 }
@@ -234,6 +240,7 @@ async fn agent(
     let usage = tokio::spawn(crate::usage::measure(&agent, settings.data_dir.clone()));
     let faults = tokio::spawn(crate::faults::publish(&agent));
     let exposure = tokio::spawn(crate::exposure::learn(&agent, at.ip()));
+    let public_checks = tokio::spawn(crate::public_zone::run_checks(&agent, at.ip()));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let wait = seeds::first_wait(agent.node.gossip(), &agent.net);
@@ -259,7 +266,7 @@ async fn agent(
     for task in [seeds, beacons, engine_watch, prober, sweeper, releases, sockets, https, copies, backups, usage] {
         task.abort();
     }
-    [faults, exposure, originals].iter().for_each(tokio::task::JoinHandle::abort);
+    [faults, exposure, public_checks, originals].iter().for_each(tokio::task::JoinHandle::abort);
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere, past.standing).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.
@@ -419,7 +426,8 @@ async fn close(
     agent.drivers.wait_for_sessions().await;
     agent.network.stop().await;
     agent.names.stop().await;
-    if matches!(end, End::Fatal(_)) && agent.node.is_removed() {
+    let is_removed = matches!(end, End::Fatal(_)) && agent.node.is_removed();
+    if is_removed {
         network::remove_for_good(&settings.data_dir).await;
     }
     drop(agent.disk);
@@ -427,6 +435,7 @@ async fn close(
     match end {
         End::Stopped => Ok(Ended::Stopped),
         End::Outlasted(at) => Err(duplicate_node::record_duplicate(settings, at)),
+        End::Fatal(text) if is_removed => Err(AgentError::Removed(text)),
         End::Fatal(text) => Err(AgentError::Fatal(text)),
         End::DiskIsOld(newest) => {
             tracing::warn!("this node's disk is stale: peers know a newer state of it; restarting");
@@ -498,6 +507,7 @@ fn first_header(
         floating: network.held_addresses(),
         agent_faults: drivers.faults().list_lasting(),
         exposure: ExposureTracker::restore(own_header(records, me).as_ref(), at.ip()),
+        public_addresses: crate::public_zone::visits::restore(own_header(records, me).as_ref(), at.ip()),
         ..NodeHeader::of_agent(name)
     }
 }

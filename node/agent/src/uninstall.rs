@@ -10,12 +10,12 @@ use dunlin_drivers::removal::{self, REPLICAS};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::RecordId;
 use dunlin_host::open_files;
-use dunlin_transport::{Credentials, NodeKeys};
+use dunlin_transport::NodeKeys;
 
 use crate::disk::{self, DiskError};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::setup::SetupError;
-use crate::identity::{standing, turned_away};
+use crate::identity::{removed, standing, turned_away};
 use crate::network::{self, RemovalError};
 
 /// The files and folders of a data directory that never hold a workload's data. `node/packaging/debian/postrm` repeats
@@ -26,6 +26,7 @@ pub const STATE_FILES: &[&str] = &[
     "twin",
     turned_away::FOLDER,
     standing::MACHINE_FILE,
+    removed::MARK_FILE,
     "dunlin.lock",
     "dunlin.sock",
     "arriving",
@@ -81,6 +82,11 @@ pub(crate) fn system_error(path: &Path) -> impl Fn(io::Error) -> UninstallError 
     move |source| UninstallError::System { path: path.to_owned(), source }
 }
 
+/// Runs a step of the drivers on a runtime of its own.
+pub(crate) fn block_on<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(step)
+}
+
 /// Locks the data directory. An agent that has closed its socket may still be removing its network.
 pub(crate) fn lock(data: &Path) -> Result<DataLock, UninstallError> {
     let deadline = Instant::now() + EXIT_TIMEOUT;
@@ -125,15 +131,10 @@ pub fn remove_workloads_and_network(data: &Path) -> Result<(), UninstallError> {
 
 fn remove_workloads(data: &Path) -> Result<(), UninstallError> {
     let _lock = lock(data)?;
-    let keys = NodeKeys::load(data).map_err(SetupError::from)?;
     // A node without keys and credentials has never started a workload.
-    let (Some(keys), Some(credentials)) = (keys, Credentials::load(data).map_err(SetupError::from)?) else {
-        return Ok(());
-    };
+    let Some((cluster, node)) = removed::load_identity(data)? else { return Ok(()) };
     open_files::raise();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(system_error(data))?;
-    let remains = runtime.block_on(removal::remove_workloads(data, credentials.cluster, keys.id()));
-    let remains = remains.map_err(system_error(data))?;
+    let remains = block_on(removal::remove_workloads(data, cluster, node)).map_err(system_error(data))?;
     if remains.is_engine_missing {
         return Err(UninstallError::NoEngine);
     }

@@ -316,6 +316,7 @@ impl Node {
             Input::Paths(report) => self.on_paths(*report),
             Input::Faults(faults) => self.on_agent_faults(faults),
             Input::Exposure(exposure) => self.on_exposure(exposure),
+            Input::PublicAddresses(addresses) => self.on_public_addresses(*addresses),
             Input::Floating(report) => self.on_floating(*report),
             Input::Move(report) => self.on_move_report(*report, now),
             Input::Copy(report) => match *report {

@@ -1,7 +1,8 @@
 //! The rules by which a node learns its [`Exposure`] from its peers (`docs/src/design/sites.md`).
 //!
-//! A *witness* is a live member that this node hears from a public address. It tells the node the address from which it
-//! sees it, and dials back to that address from a fresh port. A cluster on one LAN or one VPN has no witness.
+//! A *witness* is a live member that this node hears from a public address outside its own IPv6 prefix. It tells the
+//! node the address from which it sees it, and dials back to that address from a fresh port. A cluster on one LAN or
+//! one VPN has no witness.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::net::{IpAddr, SocketAddr};
@@ -12,6 +13,7 @@ use dunlin_gossip::model::{Exposure, NodeHeader, is_public};
 use dunlin_gossip::time::{Duration, Instant};
 
 use crate::view::View;
+use crate::view::headers::header_of;
 
 /// The pause between two questions. It bounds how long a renumbered NAT goes unnoticed. A guess.
 const PERIOD: Duration = Duration::from_secs(15);
@@ -35,6 +37,11 @@ pub const fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// True if a node counts as reached at an advertised address without a dial-back. A home's router shields IPv6.
+const fn is_public_ipv4(address: IpAddr) -> bool {
+    address.is_ipv4() && is_public(address)
+}
+
 /// True if a header lists the address as one of its host. Any other private source is a router that masquerades.
 fn has_address(header: &NodeHeader, address: IpAddr) -> bool {
     let mut interfaces = header.ingress.iter().flat_map(|ingress| &ingress.addresses);
@@ -53,9 +60,9 @@ pub fn find_dial_back_target(view: &View, asker: NodeId, source: IpAddr) -> Opti
 /// The other members, by the source of their newest packets.
 #[derive(Debug, Default)]
 pub struct HeardMembers {
-    /// The live members that are heard from a public address.
+    /// The live members that are heard from a public address of another network.
     public: BTreeMap<NodeId, IpAddr>,
-    /// The members that are heard from a private address of their own.
+    /// The members that are heard from an address of their own that is private, or in this host's IPv6 prefix.
     private: BTreeSet<NodeId>,
     /// The members whose packets tell nothing: none has arrived, or they come through a VPN or the tunnel.
     other: BTreeSet<NodeId>,
@@ -69,15 +76,20 @@ impl HeardMembers {
         source_of: impl Fn(NodeId) -> Option<IpAddr>,
     ) -> Self {
         let mut heard = Self::default();
+        let own = header_of(view, view.me());
+        let is_in_prefix = |source: IpAddr| own.is_some_and(|own| own.shares_ipv6_prefix(source));
         for node in members.filter(|node| *node != view.me()) {
             let known = view.nodes().get(&node);
             let is_alive = known.is_some_and(|known| known.state == Some(MemberState::Alive));
             let header = known.and_then(|known| known.stated());
             match source_of(node).filter(|source| !is_in_pool(view, *source)) {
-                Some(source) if is_public(source) && is_alive => {
+                Some(source) if is_public(source) && !is_in_prefix(source) && is_alive => {
                     heard.public.insert(node, source);
                 }
-                Some(source) if is_private(source) && header.is_some_and(|header| has_address(header, source)) => {
+                Some(source)
+                    if (is_private(source) || is_in_prefix(source))
+                        && header.is_some_and(|header| has_address(header, source)) =>
+                {
                     heard.private.insert(node);
                 }
                 Some(_) | None => {
@@ -154,16 +166,16 @@ impl ExposureTracker {
     /// Names the neighbour with the lowest id, so that the links of a site meet in one node. A neighbour stays while it
     /// is silent, until it is heard from a public address or leaves the roster.
     pub fn choose_neighbour(&mut self, heard: &HeardMembers) {
-        if self.exposure.outside.is_none() && !is_public(self.advertised) {
+        if self.exposure.outside.is_none() && !is_public_ipv4(self.advertised) {
             return;
         }
         let silent = self.exposure.neighbour.filter(|node| heard.other.contains(node));
         self.exposure.neighbour = silent.into_iter().chain(heard.private.first().copied()).min();
     }
 
-    /// Returns the witness to ask now, if a question is due. A node that advertises a public address never asks.
+    /// Returns the witness to ask now, if a question is due. A node that advertises public IPv4 never asks.
     pub fn start_question(&mut self, heard: &HeardMembers, now: Instant) -> Option<Witness> {
-        if is_public(self.advertised) || (self.quick_questions == 0 && now < self.next_question) {
+        if is_public_ipv4(self.advertised) || (self.quick_questions == 0 && now < self.next_question) {
             return None;
         }
 
@@ -280,6 +292,20 @@ mod tests {
         let mut view = View::empty(id(1));
         view.set_header(id(2), Some(Arc::new(header("198.51.100.2"))));
         assert!(HeardMembers::new(&view, (1..=2).map(id), |_| Some(ip("192.168.1.1"))).private.is_empty());
+    }
+
+    #[test]
+    fn host_with_global_ipv6_asks_only_a_member_outside_its_prefix() {
+        let addresses = ["2001:db8:1::1", "2001:db8:1:7::2", "2001:db8:2::3"];
+        let mut view = View::empty(id(1));
+        for (n, address) in (1..).zip(addresses) {
+            view.set_header(id(n), Some(Arc::new(header(address))));
+            view.set_member(id(n), MemberState::Alive);
+        }
+        let heard = HeardMembers::new(&view, (1..=3).map(id), |node| Some(ip(addresses[usize::from(node.0[0]) - 1])));
+        assert_eq!(heard.private, BTreeSet::from([id(2)]));
+        let mut tracker = ExposureTracker::new(ip(addresses[0]), Exposure::default());
+        assert_eq!(tracker.start_question(&heard, Instant::ZERO).map(|witness| witness.node), Some(id(3)));
     }
 
     #[test]

@@ -154,13 +154,18 @@ impl AllocDirs {
         if !self.list_needed_attempts(alloc).is_empty() {
             return Ok(());
         }
-        for number in self.attempts(alloc) {
-            fs::remove_dir_all(self.attempt(alloc, number))?;
-        }
-        ignore_missing(fs::remove_dir_all(self.work(alloc)))?;
+        self.delete_files(alloc)?;
         // Lock only now: removing a process's files may take minutes.
         let _lock = self.changing.lock();
         self.prune(KEPT_LOGS)
+    }
+
+    /// Deletes an allocation's attempts, configs and secrets, even if a container that stays has used them.
+    pub(crate) fn delete_files(&self, alloc: AllocId) -> io::Result<()> {
+        for number in self.attempts(alloc) {
+            fs::remove_dir_all(self.attempt(alloc, number))?;
+        }
+        ignore_missing(fs::remove_dir_all(self.work(alloc)))
     }
 
     fn prune(&self, keep: usize) -> io::Result<()> {

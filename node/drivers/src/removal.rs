@@ -1,4 +1,4 @@
-//! Removes all workloads of a node whose agent has stopped for good. Volumes and mounted folders stay.
+//! Removes all workloads of a node whose agent has stopped for good, and lists or removes the volumes that stay.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use bollard::query_parameters::ListVolumesOptions;
 use dunlin_core::lease::terms::{HELD, KILL};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use crate::container::calls::call;
 use crate::container::engine::{self, Engine};
+use crate::container::offers::ENGINE_STAGING;
 use crate::files::AllocDirs;
 pub use crate::files::directories::REPLICAS;
 use crate::process::link::try_lock;
@@ -39,10 +42,7 @@ pub async fn remove_workloads(data: &Path, cluster: ClusterId, node: NodeId) -> 
     let dirs = AllocDirs::new(data, cluster, node)?;
     let processes = dirs.scan();
     let has_containers = dirs.allocs().any(|alloc| dirs.is_known(alloc) && dirs.find(alloc).is_none());
-    // No container starts here, so the resolvers and their zone are never used.
-    let resolvers = Arc::new(Resolvers::new("invalid"));
-    let host = engine::host_from_environment();
-    let engine = Engine::new(cluster, node, host, Vec::new(), resolvers, dirs.clone(), PublishOn::default());
+    let engine = open_engine(&dirs, cluster, node);
 
     let (mut workloads, containers) =
         tokio::join!(quit::stop_all(&dirs, "dunlin is being uninstalled"), remove_containers(&engine));
@@ -60,6 +60,73 @@ pub async fn remove_workloads(data: &Path, cluster: ClusterId, node: NodeId) -> 
         engine.sweep_mirror().await;
     }
     Ok(Remains { workloads, is_engine_missing })
+}
+
+fn open_engine(dirs: &AllocDirs, cluster: ClusterId, node: NodeId) -> Engine {
+    // No container starts here, so the resolvers and their zone are never used.
+    let resolvers = Arc::new(Resolvers::new("invalid"));
+    let host = engine::host_from_environment();
+    Engine::new(cluster, node, host, Vec::new(), resolvers, dirs.clone(), PublishOn::default())
+}
+
+/// Stops the processes that a removed node has left, and deletes the containers and files that hold their secrets.
+/// Returns the processes that did not stop. Logs, working directories, the holders of volumes and the containers with
+/// files of their own stay.
+pub async fn delete_workload_files(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Vec<String>> {
+    let dirs = AllocDirs::new(data, cluster, node)?;
+    let running = quit::stop_all(&dirs, "its node was removed").await;
+    if running.is_empty() {
+        let engine = open_engine(&dirs, cluster, node);
+        if engine.ping(engine::PING_TIMEOUT).await {
+            engine.remove_without_own_files().await;
+            engine.clean_up_volumes().await;
+        }
+        dirs.allocs().collect::<Vec<_>>().into_iter().try_for_each(|alloc| dirs.delete_files(alloc))?;
+        engine.sweep_mirror().await;
+    }
+    Ok(running)
+}
+
+/// The data in a host's engine.
+#[derive(Debug, Default)]
+pub struct EngineData {
+    /// Its volumes.
+    pub volumes: BTreeSet<String>,
+    /// The volumes that Docker Compose has created.
+    pub from_compose: BTreeSet<String>,
+    /// The folder with the copies of other nodes' volumes, if it has any.
+    pub copies: Option<PathBuf>,
+}
+
+/// Lists the data in the engine. Returns `None` if that does not answer.
+pub async fn list_engine_data(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Option<EngineData>> {
+    let engine = open_engine(&AllocDirs::new(data, cluster, node)?, cluster, node);
+    if !engine.ping(engine::PING_TIMEOUT).await {
+        return Ok(None);
+    }
+    let Ok(docker) = engine.client() else { return Ok(None) };
+    let listing = call(docker.list_volumes(None::<ListVolumesOptions>));
+    let (Ok(listed), Ok(info)) = tokio::join!(listing, call(docker.info())) else { return Ok(None) };
+
+    let volumes = listed.volumes.unwrap_or_default();
+    let from_compose = volumes.iter().filter(|volume| volume.labels.contains_key("com.docker.compose.project"));
+    let copies = info.docker_root_dir.map(|root| Path::new(&root).join(ENGINE_STAGING));
+    Ok(Some(EngineData {
+        volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
+        from_compose: from_compose.map(|volume| volume.name.clone()).collect(),
+        copies: copies.filter(|folder| fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())),
+    }))
+}
+
+/// Removes a volume with its data.
+///
+/// # Errors
+/// The engine refuses, for example because a container mounts the volume.
+pub async fn remove_volume(data: &Path, cluster: ClusterId, node: NodeId, name: &str) -> io::Result<()> {
+    let engine = open_engine(&AllocDirs::new(data, cluster, node)?, cluster, node);
+    // The removal reports an engine that does not answer.
+    engine.ping(engine::PING_TIMEOUT).await;
+    engine.remove_volume(name).await.map_err(io::Error::other)
 }
 
 /// Returns the containers that the engine has not removed, or none if the engine does not answer.

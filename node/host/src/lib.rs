@@ -7,6 +7,7 @@ pub mod clock;
 pub mod floating;
 pub mod gpus;
 pub mod hook;
+pub mod internet;
 pub mod load;
 pub mod lookup;
 pub mod open_files;

@@ -44,7 +44,8 @@ pub struct Machine {
     /// The agent's arguments. Change them before the cluster forms.
     pub agent_args: Vec<String>,
     pub(super) init: Init,
-    pub(super) uplink: Uplink,
+    /// How it is connected to the switch.
+    pub uplink: Uplink,
     /// The name of the control group that holds its containers.
     pub(super) cgroup: String,
     /// A folder of the test machine with the disk and the logs.

@@ -1,6 +1,8 @@
 //! A service leaves its host with all its writes and with its host name.
 
+use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Init, Site, can_run, can_run_systemd};
+use dunlin_tests::wait::until;
 
 use super::failover::{arm, start_shop_with};
 use super::support::{IDLE, host_of, inside, remedy, run, wait_for_writes};
@@ -80,6 +82,61 @@ fn uninstall_moves_the_data_first_and_refuses_while_it_cannot() {
     run(home, "/root", &["uninstall", "--yes"]).unwrap();
     assert_eq!(host_of(&site, "shop/db"), 1);
     assert_eq!(standby.sh("cat shop/data/rows"), "one\nlast");
+}
+
+#[test]
+fn wipe_deletes_only_the_volumes_whose_data_has_moved() {
+    if !can_run("wipe_deletes_only_the_volumes_whose_data_has_moved") {
+        return;
+    }
+    let site = Site::start(2);
+    let [home, other] = &site.hosts[..] else { unreachable!() };
+    home.sh(
+        "dunlin node cordon h2; dunlin volume protect off; docker volume create theirs; docker volume create outer",
+    );
+    let compose = format!(
+        "services:
+  db: {{image: busybox, {IDLE}, volumes: ['moved:/data', 'outer:/outer']}}
+  log: {{image: busybox, {IDLE}, volumes: ['only:/data']}}
+volumes: {{moved: , only: , outer: {{external: true}}}}"
+    );
+    home.deploy("shop", &compose);
+    inside(home, "shop/db", "echo one >/data/rows");
+    home.sh("dunlin node uncordon h2; dunlin volume move shop_moved h2");
+
+    let printed = run(home, "/root", &["uninstall", "--yes", "--wipe", "--timeout", "1"]).unwrap();
+    assert_eq!(home.sh("docker volume ls -q | sort | xargs"), "outer shop_only theirs", "{printed}");
+    for line in ["deleted volume shop_moved", "kept volume shop_only", "kept an old copy of volume outer"] {
+        assert!(printed.contains(line), "{printed}");
+    }
+    assert_eq!(inside(other, "shop/db", "cat /data/rows"), "one");
+}
+
+#[test]
+fn removed_node_keeps_no_secret_and_its_uninstall_names_its_volume() {
+    if !can_run("removed_node_keeps_no_secret_and_its_uninstall_names_its_volume") {
+        return;
+    }
+    let site = Site::start(2);
+    let [removed, other] = &site.hosts[..] else { unreachable!() };
+    removed.sh("dunlin node cordon h2; dunlin volume protect off");
+    removed.write("/root/shop/token", "sesame-in-a-file");
+    let keys = format!("image: busybox, {IDLE}, secrets: [token], environment: [PASSWORD=sesame-in-a-variable]");
+    let compose = format!(
+        "services: {{db: {{{keys}, volumes: ['db:/data']}}, paused: {{{keys}}}}}
+volumes: {{db: }}
+secrets: {{token: {{file: token}}}}"
+    );
+    removed.deploy("shop", &compose);
+    removed.sh("dunlin stop shop/paused");
+
+    other.sh("dunlin node rm h1");
+    until("the secrets to go", 2 * TIMEOUT, || {
+        let found = removed.sh("grep -rlsa sesame-in-a /var/lib/dunlin /var/lib/docker/containers /var/lib/docker/dunlin*; ls -d /var/lib/dunlin/keys 2>/dev/null; true");
+        if found.is_empty() { Ok(()) } else { Err(found) }
+    });
+    let printed = run(removed, "/root", &["uninstall", "--yes", "--wipe"]).unwrap();
+    assert!(printed.contains("kept volume shop_db"), "{printed}");
 }
 
 #[test]

@@ -53,6 +53,12 @@ impl FaultKind {
     pub const FILE_NOT_SENT: Self = Self(20);
     /// A running container cannot get the new content of a mounted file. The subject is its replica.
     pub const FILE_NOT_UPDATED: Self = Self(21);
+    /// The operator's DNS provider lacks a record of a name server or of a route. The subject is that host name.
+    pub const RECORD_MISSING: Self = Self(22);
+    /// The public zone is delegated to a server that is no entry. The subject is that server's name.
+    pub const RECORD_STALE: Self = Self(23);
+    /// Another node does not answer queries for the public zone. The subject is its name as a name server.
+    pub const NAME_SERVER_SILENT: Self = Self(24);
 }
 
 /// One lasting fault in a node's header.

@@ -73,7 +73,7 @@ pub use device::{
     RebalanceSource, WHOLE_DEVICE, device_kind,
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
-pub use exposure::Exposure;
+pub use exposure::{Exposure, PublicAddresses, Visit, VisitFault};
 pub use host_fault::{HostFault, HostFaults};
 pub use http::{
     CertificateOrder, Credential, CredentialPurpose, FailingRoutes, Issuer, OpenOrder, OrderFailure, OrderFault,

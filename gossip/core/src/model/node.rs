@@ -118,6 +118,8 @@ pub struct NodeHeader {
     pub agent_faults: Vec<AgentFault>,
     /// How other sites see it.
     pub exposure: Exposure,
+    /// The public addresses of its host, and whether its peers reach its proxy there.
+    pub public_addresses: super::PublicAddresses,
     /// The replicas of stopped services whose containers wait on its host, each with the epoch of its last claim. At
     /// most [`Self::MAX_STOPPED`].
     pub stopped: BTreeMap<ReplicaKey, Epoch>,
@@ -163,6 +165,7 @@ impl NodeHeader {
             knows_sites: false,
             agent_faults: Vec::new(),
             exposure: Exposure::default(),
+            public_addresses: super::PublicAddresses::default(),
             stopped: BTreeMap::new(),
         }
     }

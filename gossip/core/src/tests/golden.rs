@@ -734,6 +734,16 @@ fn exposure_keeps_its_bytes() {
 }
 
 #[test]
+fn public_addresses_keep_their_bytes() {
+    use crate::model::{PublicAddresses, Visit, VisitFault};
+    let visits =
+        [([192, 0, 2, 2].into(), Visit::Passed), ([192, 0, 2, 3].into(), Visit::Failed(80, VisitFault::OtherNode))];
+    let addresses = PublicAddresses { on_card: vec![[192, 0, 2, 2].into()], visits: visits.into() };
+    let expected = "eeeeef0111150100c00002020200c00002020000c0000203015002";
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.public_addresses = addresses.clone(), expected);
+}
+
+#[test]
 fn host_faults_keep_their_bytes() {
     use crate::model::HostFault::{DiskFull, DiskHung, EngineDiskFull, EngineDown};
     let faults = [(EngineDown, Wall(5)), (DiskFull, Wall(6)), (DiskHung, Wall(7)), (EngineDiskFull, Wall(8))];

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::{CheckRow, GetMetrics, GetOpenApi, GetStatus, ListProblems, ListRoundTrips, RoundTripsRow, RunChecks};
 use dunlin_core::contract::Rejection;
+use dunlin_core::public_zone::records::WantedRecords;
 use dunlin_core::query;
 use dunlin_drivers::resolv_conf::RESOLV_CONF;
 use dunlin_gossip::id::NodeId;
@@ -55,9 +56,12 @@ async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Rejection
     let text = tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default();
     let knows_us = host_knows(&text, &zone, &cluster).await;
     checks.push(doctor::resolver(&dns, at, &zone, &text, &doctor::resolved_conf(), knows_us));
-    let zones = context.agent.run(|agent| query::public_zones(&agent.node)).await?;
-    let me = context.handle.names(vec![context.me]).await?.into_iter().next().unwrap_or_default();
-    checks.extend(doctor::check_public_zones(&zones, &me, &text).await);
+    let names = context.agent.run(|agent| {
+        let view = agent.node.view();
+        let wanted = view.public_zones().map(|zone| WantedRecords::new(view, zone));
+        query::public_zones(&agent.node).into_iter().zip(wanted).collect::<Vec<_>>()
+    });
+    checks.extend(doctor::check_public_zones(&names.await?, &text).await);
     Ok(checks)
 }
 

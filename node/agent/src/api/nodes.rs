@@ -8,10 +8,12 @@ use dunlin_api::{
     Risk, RiskRow, Supposed, WhatIf, WhatIfBody, WrittenBody,
 };
 use dunlin_core::contract::{NodeRejection, OrderEdit, Rejection, Request};
+use dunlin_core::query::RouteRisks;
 use dunlin_core::query::ask::DataAction;
 use dunlin_core::query::{self, ask};
 use dunlin_core::{NeededPaths, Node};
 use dunlin_gossip::model::{Taint, TaintEffect};
+use dunlin_host::clock;
 use dunlin_peer::PeerError;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -39,8 +41,12 @@ pub(super) fn add_routes(router: &mut Router) {
 
 async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
+    let has_loss = changes.iter().any(|change| matches!(change, ask::Change::Lose(_)));
     let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
-    let supposed = call.context.handle.read(suppose).await??;
+    let mut supposed = call.context.handle.read(suppose).await??;
+    if has_loss {
+        call.context.handle.read(|node| RouteRisks::new(node, clock::wall())).await?.add_to(&mut supposed);
+    }
     let mut supposed = check_hosts(&call.context, supposed).await?;
     let is_promotion =
         |change: &DataChange| matches!(change.action(), Some(DataAction::Promote | DataAction::TakeOver));
@@ -67,6 +73,7 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
     let mut losses: Vec<(String, Option<String>)> = nodes.iter().map(|id| (format!("node={id}"), None)).collect();
     losses.extend(sites.iter().map(|site| (format!("uplink={site}"), Some(site.to_string()))));
 
+    let route_risks = handle.read(|node| RouteRisks::new(node, clock::wall())).await?;
     let mut rows = BTreeMap::new();
     for (selector, uplink) in losses {
         let lose = [ask::Change::Lose(selector)];
@@ -75,7 +82,8 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
         else {
             continue;
         };
-        let supposed = check_hosts(&call.context, supposed).await?;
+        let mut supposed = check_hosts(&call.context, supposed).await?;
+        route_risks.add_to(&mut supposed);
         for application in supposed.applications {
             for Risk { why, remedy } in application.risks {
                 let row = RiskRow { stack: application.stack.clone(), why, remedy, ..RiskRow::default() };

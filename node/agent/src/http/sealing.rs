@@ -82,7 +82,8 @@ impl OpenedKeys {
         let thumbprint = view.http().account().map(|(_, thumbprint)| thumbprint.to_owned());
         let cluster = format!("{:016x}", hash64(&self.cluster.0));
         let private_ca = view.http().private_ca().map(|(_, certificate)| certificate.to_owned());
-        Keys { identities: self.by_register.values().cloned().collect(), thumbprint, cluster, private_ca }
+        let token = Some(dunlin_core::public_zone::visits::format_token(view.me()));
+        Keys { identities: self.by_register.values().cloned().collect(), thumbprint, cluster, private_ca, token }
     }
 }
 

@@ -7,6 +7,7 @@ pub mod join_line;
 mod join_retry;
 pub(crate) mod lan;
 pub mod lock;
+pub mod removed;
 pub(crate) mod seeds;
 pub mod separate;
 pub mod setup;

@@ -24,6 +24,7 @@ use crate::disk::{self, DiskError};
 use crate::identity::join_line::explain_private_seeds;
 use crate::identity::join_retry::JoinRetry;
 use crate::identity::lock::{DataLock, LockError};
+use crate::identity::removed::refuse_removed;
 use crate::network::forget_key;
 use crate::settings::Settings;
 
@@ -55,6 +56,20 @@ pub enum SetupError {
         data: PathBuf,
         /// Its cluster.
         cluster: ClusterId,
+    },
+    /// The directory's node was removed.
+    #[error("the node in {} was removed from the cluster; to use this host again, run `dunlin uninstall` first, or join with an empty --data-dir", .data.display())]
+    Removed {
+        /// The data directory.
+        data: PathBuf,
+    },
+    /// The mark of a removed node cannot be read.
+    #[error("cannot read {}: {source}", .path.display())]
+    Mark {
+        /// The mark's file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
     },
     /// The directory is empty and no seed was given.
     #[error("{} belongs to no cluster yet; make a new one with `dunlin init`, or join one with `dunlin agent --join HOST:PORT --token-file F`", .data.display())]
@@ -137,6 +152,7 @@ pub fn create(
     token_for: Duration,
 ) -> Result<Created, SetupError> {
     let _lock = DataLock::take(data)?;
+    refuse_removed(data)?;
     if let Some(credentials) = Credentials::load(data)? {
         return Err(SetupError::AlreadyMember { data: data.to_owned(), cluster: credentials.cluster });
     }
@@ -202,6 +218,7 @@ fn log_wait(cause: &str) {
 /// [`SetupError`] with the remedy.
 pub async fn load_or_join_with_progress(settings: &Settings, report: fn(&str)) -> Result<Membership, SetupError> {
     let data = &settings.data_dir;
+    refuse_removed(data)?;
     let token = settings.token.as_deref().map(JoinToken::parse).transpose()?;
     if let Some(credentials) = Credentials::load(data)? {
         if let Some(token) = token.as_ref().filter(|t| t.cluster != credentials.cluster && !settings.join.is_empty()) {

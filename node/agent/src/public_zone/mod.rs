@@ -1,8 +1,11 @@
-//! Carries out the core's decisions about public names: the DNS server's zone, its port in other firewalls, and the
-//! hook.
+//! Carries out the core's decisions about public names: the DNS server's zone, its port in other firewalls, the
+//! hook, and the checks of the entries and of the operator's records.
 
+mod checks;
 mod clients;
 mod hook;
+pub(crate) mod records;
+pub(crate) mod visits;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -23,6 +26,32 @@ use crate::run::Agent;
 
 /// How often the healthy entries are computed while a name is registered. It is small beside the TTL of 5 s.
 const PERIOD: Duration = Duration::from_millis(200);
+
+/// Tells a task when to read the view again. Resolving all routes is too costly for each tick of an idle cluster.
+#[derive(Clone, Copy, Debug, Default)]
+struct Freshness(Option<(u64, Instant)>);
+
+impl Freshness {
+    /// How long a reading counts. Not every change of a member's state changes the view's version.
+    const MAX_AGE: Duration = Duration::from_secs(10);
+
+    /// The freshness of a reading that is made now, or `None` if the last one still counts.
+    fn renew(self, view: &View) -> Option<Self> {
+        let now = dunlin_host::clock::now();
+        let version = view.public_names_version();
+        let is_fresh = self.0.is_some_and(|(known, at)| known == version && now < at + Self::MAX_AGE);
+        (!is_fresh).then_some(Self(Some((version, now))))
+    }
+}
+
+/// The task that runs the checks of a node at `at` until the agent stops.
+pub(crate) fn run_checks(agent: &Agent, at: IpAddr) -> impl Future<Output = ()> + use<> {
+    let visiting = visits::maintain(agent, at);
+    let checking = checks::run(agent.own_handle.clone(), agent.drivers.faults().clone());
+    async {
+        let _agent_stops = tokio::join!(visiting, checking);
+    }
+}
 
 /// This agent's work for the public names.
 #[derive(Debug)]
@@ -105,10 +134,10 @@ fn describe_refused(clients: &[IpAddr]) -> Option<String> {
     ))
 }
 
-/// The zone that this node answers for. `None` unless one is delegated and this node is an entry.
+/// The zone that this node answers for. `None` unless one is delegated and this node has a candidate.
 fn build_zone(view: &View) -> Option<PublicZone> {
     let zone = view.delegated_zone()?;
-    if !view.sites().is_entry(view.me()) {
+    if view.sites().candidates_of(view.me()).is_empty() {
         return None;
     }
     Some(PublicZone {

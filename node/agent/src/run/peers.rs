@@ -49,6 +49,10 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     router.serve(&crate::exposure::OUTSIDE_ADDRESS.endpoint, |agent, nonce, incoming| {
         agent.serve_outside_address(nonce, incoming)
     });
+    router.serve(&crate::public_zone::visits::VISIT.endpoint, |agent, request, incoming| {
+        let visit = agent.visit_peer(incoming.peer, request);
+        async move { incoming.accept().await?.write_json(&visit.await).await }
+    });
     router.answer(&relay::ROUND_TRIPS, |agent, ()| ready(relay::encode_own_trips(&agent.net)));
     router.answer(&samples::USAGE, |agent, ()| ready(agent.samples.rows(clock::wall())));
     router.answer(&crate::usage::HISTORY, |agent, question| ready(agent.usage.answer(agent.me, &question)));

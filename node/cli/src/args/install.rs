@@ -75,7 +75,7 @@ pub(crate) struct Install {
 ///
 /// Prints the volumes and folders that it keeps. Uninstalling the last node deletes the cluster.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  sudo dunlin uninstall\n  sudo dunlin uninstall --yes --timeout 300")]
+#[command(after_help = "Examples:\n  sudo dunlin uninstall\n  sudo dunlin uninstall --yes --wipe --timeout 300")]
 pub(crate) struct Uninstall {
     /// Do not ask for confirmation; required without a terminal
     #[arg(short, long)]
@@ -90,6 +90,11 @@ pub(crate) struct Uninstall {
     /// Other nodes then list it as down until you run `dunlin node rm` on one of them.
     #[arg(long, conflicts_with = "keep_state")]
     pub(crate) force: bool,
+    /// Also delete the volumes that dunlin has created, and whose data has moved to a live node
+    ///
+    /// Mounted folders, external volumes, volumes of Docker Compose, copies and history stay, and are listed.
+    #[arg(long, conflicts_with = "keep_state")]
+    pub(crate) wipe: bool,
     /// Wait at most this many seconds for replicas to move to other nodes
     #[arg(long, default_value_t = 60, value_name = "SECONDS", conflicts_with = "keep_state")]
     #[arg(value_parser = parse_seconds(0..=u32::MAX))]

@@ -69,8 +69,9 @@ pub(crate) enum Node {
     Taint(NodeEntries),
     /// Remove a node from the cluster permanently
     ///
-    /// Run this on a node that stays. The removed node stops its workloads and exits as soon as it learns of its
-    /// removal, and cannot reconnect. The other nodes take over its replicas.
+    /// Run this on a node that stays. As soon as the removed node learns of its removal, it stops its workloads,
+    /// deletes the cluster's keys and secrets, and exits. The other nodes take over its replicas. If it is a name server
+    /// of the public zone, the command prints the DNS records to delete.
     ///
     /// If the node is up and its services have data with a standby, drain it first. Only --compromised skips that.
     ///

@@ -111,6 +111,8 @@ pub(super) fn setup_failure(error: &SetupError) -> Failure {
         | SetupError::Disk(_)
         | SetupError::Join(_)
         | SetupError::AlreadyMember { .. }
+        | SetupError::Removed { .. }
+        | SetupError::Mark { .. }
         | SetupError::KeysMissing { .. }
         | SetupError::StateMissing { .. }
         | SetupError::Leftover { .. } => Kind::Failed,
@@ -288,7 +290,7 @@ fn labels(pairs: &[String], zone: Option<&String>) -> Result<BTreeMap<String, St
             .split_once('=')
             .filter(|(key, _)| !key.is_empty())
             .ok_or_else(|| Failure::usage(format!("label {pair}: expected K=V"), "dunlin agent --label disk=ssd"))?;
-        if let Some(remedy) = dunlin_names::unreadable_label(key, value) {
+        if let Some(remedy) = dunlin_core::view::candidates::find_label_remedy(key, value) {
             return Err(Failure::usage(format!("label {pair}: {value:?} is not a valid {key}"), remedy));
         }
         labels.insert(key.to_owned(), value.to_owned());

@@ -57,7 +57,9 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
         let locations = &locations::fetch_placed(client, &stack, written.hlc);
         render::json(&Deployed { written: &written, locations })?;
     } else if waited.is_ok() {
-        locations::print_table(&locations::fetch_placed(client, &stack, written.hlc))?;
+        let placed = locations::fetch_placed(client, &stack, written.hlc);
+        locations::print_table(&placed)?;
+        locations::warn_of_unseen_nat(&placed, &written);
         if !args.wait {
             eprintln!("watch it with: dunlin ps {stack}");
         }

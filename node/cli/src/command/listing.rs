@@ -56,7 +56,7 @@ pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
 }
 
 fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
-    let has_sites = rows.iter().any(|row| !row.site.is_empty());
+    let has_sites = rows.iter().any(|row| !row.site.is_empty() || row.entry);
     let mut head = vec!["NAME", "STATE", "ADDRESS"];
     if has_sites {
         head.extend(["OUTSIDE", "ENTRY", "SITE"]);

@@ -1,10 +1,12 @@
 //! Says where services are: the table that ends a deploy, and the URLs below `dunlin ps`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{ListLocations, LocationRow};
+use dunlin_api::{ListLocations, LocationRow, WrittenBody};
+use dunlin_gossip::model::is_public;
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -55,6 +57,28 @@ pub(super) fn print_table(rows: &[LocationRow]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Says once, at the first deploy of ports without a public address, that dunlin cannot see a NAT that leads to them.
+pub(super) fn warn_of_unseen_nat(rows: &[LocationRow], written: &WrittenBody) {
+    let is_new = |row: &&LocationRow| {
+        written.revisions.contains_key(&row.service) && written.changed.iter().all(|it| it.service != row.service)
+    };
+    let has_private_port = |row: &&LocationRow| {
+        row.ports.iter().any(|port| {
+            let addresses = port.open.iter().flat_map(|open| &open.addresses);
+            let addresses: Vec<IpAddr> = addresses.filter_map(|at| Some(at.parse::<SocketAddr>().ok()?.ip())).collect();
+            addresses.iter().any(|it| !it.is_loopback()) && !addresses.iter().any(|it| is_public(*it))
+        })
+    };
+    let hosts: BTreeSet<&String> =
+        rows.iter().filter(is_new).filter(has_private_port).flat_map(|row| &row.nodes).collect();
+    if !hosts.is_empty() {
+        let hosts = join(&Vec::from_iter(hosts), ", ");
+        eprintln!(
+            "note: as with Docker, the ports on {hosts} are public if a router or a cloud forwards the internet there"
+        );
+    }
+}
+
 fn cells(row: &LocationRow) -> [String; 5] {
     let name = row.service.split_once('/').map_or(row.service.as_str(), |(_, name)| name);
     let mut hosts = row.nodes.clone();
@@ -75,7 +99,7 @@ fn cells(row: &LocationRow) -> [String; 5] {
 pub(super) fn describe_urls(row: &LocationRow) -> String {
     let urls = row.ports.iter().filter_map(|port| {
         let url = port.url.as_ref()?;
-        let is_loopback = |at: &String| at.parse::<std::net::SocketAddr>().is_ok_and(|at| at.ip().is_loopback());
+        let is_loopback = |at: &String| at.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback());
         let is_local = port.floating.is_empty() && port.open.iter().all(|open| open.addresses.iter().all(is_loopback));
         let host = port.open.first().filter(|_| is_local && port.open.len() == 1);
         Some(host.map_or_else(|| url.clone(), |host| format!("{url} (on {})", host.node)))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_api::{Aftermath, AppointVoters, OrderWord, RemoveNode, RemoveNodeBody, RotateAuthority, Rotation};
 
-use super::{CommandResult, node_edit, write};
+use super::{CommandResult, node_edit, public_zone, write};
 use crate::args::{Durability, Node};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -55,7 +55,9 @@ fn rm(client: &Client, node: &str, compromised: bool, durability: &Durability, j
         timeout_ms: write::timeout_ms(durability),
     };
     let within = write::timeout(durability) + if compromised { TIMEOUT } else { Duration::ZERO };
+    let records = public_zone::list_server_records(client);
     let removed = client.send(RemoveNode, &body, within)?;
+    public_zone::advise_deletion(records, &removed.id);
     if json {
         render::json(&removed)?;
         return Ok(write::code(&removed.written));

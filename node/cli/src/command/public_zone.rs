@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use dunlin_api::{
-    AddPublicZone, ListPublicZones, PublicZoneBody, PublicZoneRow, RemovePublicZone, WrittenBody, default_timeout_ms,
+    AddPublicZone, ListPublicZones, PublicZoneBody, PublicZoneRow, RemovePublicZone, WrittenBody, ZoneRecordRow,
+    default_timeout_ms,
 };
 use dunlin_core::query::ZoneRecordKind;
+use dunlin_core::view::candidates::IPV4_LABEL;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -50,13 +52,18 @@ pub(super) fn add(client: &Client, name: &str, args: &AddressAdd) -> CommandResu
             let runner = row.kept_by.join(", ");
             render::print_line(&format!("{runner} runs the hook; `dunlin problems` shows if it fails"))?;
         }
-        print_records(&row, "Create these records at your DNS provider, then run `dunlin doctor`:")?;
+        print_records(&row, "Create these records at your DNS provider; `dunlin problems` names any that it lacks:")?;
         code
     };
     if row.detail.is_empty() {
         return Ok(code);
     }
-    Err(Failure::new(Kind::Failed, format!("{name} {}", row.detail), "it stays added; see `dunlin address ls`"))
+    let remedy = if row.entries.is_empty() {
+        format!("`dunlin node label NODE {IPV4_LABEL}=ADDRESS` for each such host, and then this command again")
+    } else {
+        "it stays added; see `dunlin address ls`".to_owned()
+    };
+    Err(Failure::new(Kind::Failed, format!("{name} {}", row.detail), remedy))
 }
 
 pub(super) fn remove(client: &Client, name: &str, json: bool) -> CommandResult {
@@ -77,6 +84,7 @@ pub(super) fn print_zones(rows: &[PublicZoneRow]) -> Result<(), Failure> {
     let mut table = Table::new(&["NAME", "LEADS TO", "KEPT BY", "STATE"]);
     for row in rows {
         let mut state = vec![if row.detail.is_empty() { row.state.clone() } else { row.detail.clone() }];
+        state.extend((!row.missing.is_empty()).then(|| format!("lacks records of {}", row.missing.join(", "))));
         state.extend(row.hook.iter().map(|hook| format!("hook {hook}")));
         let lists = [&row.entries, &row.kept_by, &state].map(|items| cell(&items.join(", ")));
         table.row([cell(&row.address)].into_iter().chain(lists).collect());
@@ -88,15 +96,50 @@ pub(super) fn print_zones(rows: &[PublicZoneRow]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the records as lines of a zone file. A table would shorten them to the terminal's width.
-fn print_records(row: &PublicZoneRow, heading: &str) -> Result<(), Failure> {
-    let Some(width) = row.records.iter().map(|record| record.name.len() + 1).max() else { return Ok(()) };
-    render::print_line("")?;
-    render::print_line(heading)?;
-    for record in &row.records {
+/// Formats records as lines of a zone file. A table would shorten them to the terminal's width.
+fn format_records(records: &[ZoneRecordRow]) -> Vec<String> {
+    let width = records.iter().map(|record| record.name.len() + 1).max().unwrap_or(0);
+    let mut lines = Vec::new();
+    for record in records {
         let name = format!("{}.", record.name);
         let dot = if matches!(record.kind(), Some(ZoneRecordKind::A | ZoneRecordKind::Aaaa)) { "" } else { "." };
-        render::print_line(&format!("  {name:width$}  {:5}  {}{dot}", record.kind, record.value))?;
+        lines.push(format!("  {name:width$}  {:5}  {}{dot}", record.kind, record.value));
+    }
+    lines
+}
+
+/// The records of all name servers. A failure is only a warning, because it must not keep a node in the cluster.
+pub(super) fn list_server_records(client: &Client) -> Vec<ZoneRecordRow> {
+    match client.get(ListPublicZones) {
+        Ok(rows) => rows.into_iter().flat_map(|row| row.records).filter(|record| record.node_id.is_some()).collect(),
+        Err(failure) => {
+            eprintln!("warning: cannot tell whether DNS records name the node: {}", failure.message());
+            Vec::new()
+        }
+    }
+}
+
+/// Tells the operator to delete the records of a node that has left. `records` are those from before its removal.
+pub(super) fn advise_deletion(mut records: Vec<ZoneRecordRow>, node_id: &str) {
+    let mut own: Vec<ZoneRecordRow> = records.extract_if(.., |it| it.node_id.as_deref() == Some(node_id)).collect();
+    // A host that was installed again has the records of its predecessor.
+    own.retain(|record| !records.iter().any(|other| other.name == record.name && other.value == record.value));
+    if !own.is_empty() {
+        eprintln!(
+            "warning: delete these records at your DNS provider, or the address's next owner answers for the zone:"
+        );
+        eprintln!("{}", format_records(&own).join("\n"));
+    }
+}
+
+fn print_records(row: &PublicZoneRow, heading: &str) -> Result<(), Failure> {
+    if row.records.is_empty() {
+        return Ok(());
+    }
+    render::print_line("")?;
+    render::print_line(heading)?;
+    for line in format_records(&row.records) {
+        render::print_line(&line)?;
     }
     if row.records.iter().any(|record| record.kind() == Some(ZoneRecordKind::Alias)) {
         eprintln!("note: if your provider has no ALIAS records, add that bare domain with --hook");

@@ -42,7 +42,7 @@ impl Scheduler {
     /// Marks the own replicas that have several claims. Call it when the entries or the public services may
     /// have changed: two owners that have judged by different records may both have stayed.
     pub(crate) fn mark_duplicates(&mut self, cluster: Snapshot<'_>) {
-        if !cluster.view.sites().is_empty() {
+        if !cluster.view.sites().entries().is_empty() {
             self.mark_own(cluster.owned, |replica| cluster.view.of_replica(replica).nth(1).is_some());
         }
     }

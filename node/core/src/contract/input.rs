@@ -11,7 +11,9 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AgentFault, AllocId, Exposure, FloatingStatus, NetworkFaults, NodeHeader, Requester};
+use dunlin_gossip::model::{
+    AgentFault, AllocId, Exposure, FloatingStatus, NetworkFaults, NodeHeader, PublicAddresses, Requester,
+};
 use dunlin_gossip::wire::WireVersion;
 use dunlin_network::floating::Change;
 use ipnet::Ipv4Net;
@@ -81,6 +83,8 @@ pub enum Input {
     Faults(Vec<AgentFault>),
     /// How other sites see this node, at each change.
     Exposure(Exposure),
+    /// The host's public addresses and the outcome of the peers' visits there, at each change.
+    PublicAddresses(Box<PublicAddresses>),
     /// The state of the floating addresses on this host, at each change.
     Floating(Box<FloatingReport>),
     /// The result of an [`Output::Move`](super::Output::Move).

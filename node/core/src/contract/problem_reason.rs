@@ -43,6 +43,10 @@ coded_enum! {
         "zone-unserved" => ZoneUnserved,
         /// The hook of a public name fails, so that name may lead to a dead entry.
         "zone-hook-failed" => ZoneHookFailed,
+        /// The DNS provider lacks a record of a name server or of a route, or the record leads elsewhere.
+        "dns-record-missing" => DnsRecordMissing,
+        /// The public zone is delegated to a server that is no entry. Whoever has its address can answer for the zone.
+        "dns-record-stale" => DnsRecordStale,
         /// A home has an older state of its data than the standby, or other data, so its services do not start.
         "data-diverged" => DataDiverged,
         /// A container that dunlin has not started mounts a stack's data for writing. Stop it, or give it `:ro`.
@@ -103,6 +107,10 @@ coded_enum! {
         "api-closed" => ApiClosed,
         /// A node cannot renew or replace its own certificate. Peers refuse it once that has expired.
         "node-certificate-stuck" => NodeCertificateStuck,
+        /// Other nodes do not reach an entry's proxy at its public address.
+        "entry-unreachable" => EntryUnreachable,
+        /// Other nodes get no answer for the public zone from one of its name servers.
+        "name-server-silent" => NameServerSilent,
         /// A port has closed at a public address, because its replica has moved. The stack's next deploy accepts that.
         "public-port-closed" => PublicPortClosed,
         /// An upgrade has closed a port to some clients on hosts without a replica. The stack's next deploy accepts that.

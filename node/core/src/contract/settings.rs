@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::model::{
-    AccessSettings, AllocId, Credential, FileBytes, FloatingAddress, NotifyTarget, Protection, RegistryLogin,
-    ReplicaKey, RouteSettings, SiteCertificate, StoredSecret, User, VolumeName,
+    AccessSettings, AllocId, Credential, FileBytes, FloatingAddress, NotifyTarget, Protection, PublicZone,
+    RegistryLogin, ReplicaKey, RouteSettings, SiteCertificate, StoredSecret, User, VolumeName,
 };
 use dunlin_gossip::wire::{RecordId, codec};
 use serde::de::{DeserializeOwned, Error as _};
@@ -61,6 +61,9 @@ pub enum Setting {
     /// A user. Backups have it in a field of its own.
     #[serde(skip)]
     User(User),
+    /// A public name. Backups have it in a field of its own.
+    #[serde(skip)]
+    PublicName(PublicZone),
 }
 
 impl Setting {
@@ -78,6 +81,7 @@ impl Setting {
             Self::HostName(replica, name) => (RecordId::host_name(replica), codec::encode(name)),
             Self::Access(it) => (RecordId::access(), codec::encode(it)),
             Self::User(it) => (RecordId::user(it.id), codec::encode(it)),
+            Self::PublicName(it) => (RecordId::public_zone(it.hook.is_some()), codec::encode(it)),
             Self::Protection(volume, it) => {
                 (RecordId::protection(volume.as_ref().map_or("", |volume| &volume.0)), codec::encode(&it.0))
             }

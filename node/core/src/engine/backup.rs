@@ -31,6 +31,7 @@ impl ClusterState {
             settings: list_settings(node),
             access: view.http().access.as_deref().cloned().map(Encoded),
             users: users::list(node.gossip().state()).into_iter().map(Encoded).collect(),
+            public_names: view.public_zones().cloned().map(Encoded).collect(),
             ..Self::default()
         };
         for key in view.services().keys() {

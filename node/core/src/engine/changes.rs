@@ -7,7 +7,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, ExitKind, Exposure, NodeHeader, Port, PortHolder, Slot};
+use dunlin_gossip::model::{Allocation, ExitKind, Exposure, NodeHeader, Port, PortHolder, PublicAddresses, Slot};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
@@ -273,6 +273,15 @@ impl Node {
         }
     }
 
+    /// Publishes the host's public addresses, and the outcome of the peers' visits.
+    pub(crate) fn on_public_addresses(&mut self, addresses: PublicAddresses) {
+        if addresses != self.config.header.public_addresses {
+            self.config.header.public_addresses = addresses;
+            self.republish_header();
+            self.scheduler.mark_duplicates(snapshot!(self));
+        }
+    }
+
     /// Applies the host's new capacity, addresses, drivers and labels.
     pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant, out: &mut Outputs) {
         let adopted = core::mem::take(&mut self.config.header.adopted);
@@ -284,6 +293,7 @@ impl Node {
         header.faults = self.config.header.faults.clone();
         header.agent_faults = self.config.header.agent_faults.clone();
         header.exposure = self.config.header.exposure;
+        header.public_addresses = self.config.header.public_addresses.clone();
         header.taken_ports = self.config.header.taken_ports.clone();
         header.filtered_ports = self.config.header.filtered_ports.clone();
         header.port_openings = self.config.header.port_openings.clone();

@@ -67,7 +67,7 @@ impl Supposed {
     }
 
     /// Records that a stack would not survive.
-    pub(super) fn add_risk(&mut self, stack: &StackName, risk: Risk) {
+    pub(crate) fn add_risk(&mut self, stack: &StackName, risk: Risk) {
         if let Some(application) = self.applications.iter_mut().find(|it| it.stack == stack.as_str()) {
             application.survives = false;
             application.restarts_after_s = 0;

@@ -18,7 +18,8 @@ use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
 use crate::data::failover::conditions::{Unarmed, find_standby, is_armed, is_being_restored};
 use crate::http::routes;
 use crate::lease::terms::LEASE;
-use crate::public_zone::find_keeper;
+use crate::public_zone::records::list_working_servers;
+use crate::public_zone::{find_keeper, list_usable};
 use crate::view::View;
 
 /// The time until other nodes start the replicas of a silent host that need no lease, in seconds.
@@ -218,8 +219,8 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
 
 /// The nodes whose loss is enough to find each stack that would not survive the loss of some node: the homes of data
 /// and the standbys of those that are down, the voters, the owners of floating addresses, and a host of each service.
-/// With several sites, also a relay, a few entries, a keeper of each public name, and an entry among the hosts of each
-/// service.
+/// With sites or entries, also a relay, a few entries, one of each IP family, a keeper of each public name, and an
+/// entry among the hosts of each service.
 #[must_use]
 pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
     let standbys = view.data_groups().values().filter(|group| !view.is_up(group.home)).filter_map(|it| it.standby);
@@ -230,9 +231,13 @@ pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
     let owners = crate::network::open_ports::OpenPorts::new(view).owners.into_values();
     let mut nodes: BTreeSet<NodeId> = homes.chain(hosts).chain(owners).chain(voters.iter().copied()).collect();
 
-    if !view.sites().is_empty() {
+    if !view.sites().is_empty() || !view.sites().entries().is_empty() {
         nodes.extend(list_relays(view).next());
-        nodes.extend(list_serving_entries(view).take(MAX_CRITICAL_ENTRIES));
+        nodes.extend(list_serving_entries(view).into_iter().take(MAX_CRITICAL_ENTRIES));
+        for is_ipv4 in [true, false] {
+            nodes.extend(list_usable(view).find(|(_, address)| address.is_ipv4() == is_ipv4).map(|(node, _)| node));
+        }
+        nodes.extend(list_working_servers(view).into_iter().find(|node| view.is_up(*node)));
         nodes.extend(view.public_zones().filter_map(|zone| find_keeper(view, zone)));
         for key in view.services().keys() {
             let mut ready = view.of_service(key).filter(|(.., alloc)| alloc.ready).map(|(node, ..)| node);

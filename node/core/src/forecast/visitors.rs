@@ -7,14 +7,15 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{PublishScope, ServiceKey, ServiceSpec, StackName, is_public};
+use dunlin_gossip::model::{PublishScope, ServiceKey, ServiceSpec, StackName, Visit, is_public};
 
 use super::Risk;
 use crate::network::open_ports::{OpenPorts, ServicePort};
-use crate::public_zone::find_keeper;
+use crate::public_zone::records::list_working_servers;
+use crate::public_zone::{find_keeper, list_usable};
 use crate::text::node_name;
 use crate::view::View;
-use crate::view::headers::header_of;
+use crate::view::headers::live_headers;
 
 /// The clients whose URLs a forecast judges.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +31,10 @@ pub(super) enum Clients {
 enum Closure {
     /// No entry is left.
     NoEntry,
+    /// Other entries are left, but none has an address of this family.
+    NoFamily(Family),
+    /// Other name servers are left, but resolvers would not reach them.
+    NotDelegated,
     /// Other entries are left, but the name keeps the lost one's address.
     NameStays,
     /// Other entries are left, but none is a name server of the public name. A zone has only so many.
@@ -38,6 +43,21 @@ enum Closure {
     AddressStays(IpAddr),
     /// The port is open at a public address only on the host of its replica.
     ReplicaMoves,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Family {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ipv4 => "IPv4",
+            Self::Ipv6 => "IPv6",
+        }
+    }
 }
 
 /// The findings about public URLs.
@@ -57,13 +77,51 @@ pub(super) struct Visitors<'a> {
     serving: Vec<NodeId>,
     /// True if some entry serves after the loss.
     has_entry_left: bool,
+    /// Why visitors of all entries would be turned away. It is the same for each URL.
+    at_entries: Option<Closure>,
     pub(super) found: PublicUrls,
 }
 
-/// The live entries that open cluster ports and run the proxy.
-pub(super) fn list_serving_entries(view: &View) -> impl Iterator<Item = NodeId> {
-    let entries = view.sites().entries().keys().copied();
-    entries.filter(move |node| view.is_up(*node) && header_of(view, *node).is_some_and(|it| it.ingress.is_some()))
+/// The live entries that open cluster ports and run the proxy, unless their peers do not reach that.
+pub(super) fn list_serving_entries(view: &View) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = list_usable(view).map(|(node, _)| node).collect();
+    nodes.dedup();
+    nodes
+}
+
+/// True if the peers of some live node do not reach its proxy.
+fn has_failed_visit(view: &View) -> bool {
+    let mut visits = live_headers(view).flat_map(|(_, header)| header.public_addresses.visits.values());
+    visits.any(|visit| *visit != Visit::Passed)
+}
+
+/// An IP family in which visitors reach an entry before a loss, and none after it.
+fn find_lost_family(before: &View, after: &View) -> Option<Family> {
+    let list_families = |view: &View| -> BTreeSet<Family> {
+        list_usable(view).map(|(_, address)| if address.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 }).collect()
+    };
+    list_families(before).difference(&list_families(after)).next().copied()
+}
+
+/// Judges the URLs that all entries serve. `serving` has the entries that do so before the loss.
+fn judge_entries(before: &View, after: &View, serving: &[NodeId]) -> Option<Closure> {
+    if list_usable(after).next().is_none() {
+        return Some(Closure::NoEntry);
+    }
+    let has_hook = after.zone_with_hook().is_some_and(|zone| find_keeper(after, zone).is_some());
+    // The lost node may be the one that has found a fault of the delegation.
+    if has_hook || list_working_servers(before).into_iter().any(|node| after.is_up(node)) {
+        return find_lost_family(before, after).map(Closure::NoFamily);
+    }
+    if after.delegated_zone().is_some_and(|zone| find_keeper(after, zone).is_some()) {
+        return Some(Closure::NotDelegated);
+    }
+
+    let is_some_lost = serving.iter().any(|node| !after.is_up(*node));
+    let closure = if before.has_public_name_keeper() { Closure::NoKeeper } else { Closure::NameStays };
+    // A name server need not run the proxy.
+    let was_delegated = before.delegated_zone().is_some_and(|zone| find_keeper(before, zone).is_some());
+    (is_some_lost || was_delegated).then_some(closure)
 }
 
 impl<'a> Visitors<'a> {
@@ -72,11 +130,13 @@ impl<'a> Visitors<'a> {
         if before.view.sites().entries().is_empty() {
             return None;
         }
+        let serving = list_serving_entries(before.view);
         Some(Self {
             before,
             after,
-            serving: list_serving_entries(before.view).collect(),
-            has_entry_left: list_serving_entries(after.view).next().is_some(),
+            has_entry_left: list_usable(after.view).next().is_some(),
+            at_entries: judge_entries(before.view, after.view, &serving),
+            serving,
             found: PublicUrls::default(),
         })
     }
@@ -87,7 +147,7 @@ impl<'a> Visitors<'a> {
         let floating = self.before.owners.keys().copied().filter(|address| self.is_public_floating(*address));
         let closures: Vec<Option<Closure>> = floating.map(|address| self.judge_floating(address)).collect();
         let closure = match closures.first() {
-            None => self.judge_entries(),
+            None => self.at_entries,
             Some(_) if closures.contains(&None) => None,
             Some(first) => *first,
         };
@@ -121,8 +181,7 @@ impl<'a> Visitors<'a> {
         let is_published = spec
             .each_cluster_port()
             .any(|(_, cluster, port)| port.name == old.spec.name && cluster.scope == PublishScope::Public);
-        let entries = view.sites().entries();
-        if is_published && !entries.keys().any(|node| view.is_up(*node)) {
+        if is_published && !view.sites().entries().keys().any(|node| view.is_up(*node)) {
             self.record(key, &format!("the public port of {key}"), Some(Closure::NoEntry));
         }
 
@@ -147,7 +206,7 @@ impl<'a> Visitors<'a> {
         }
 
         // Show the port at a lost entry if visitors would go on trying that one, and else at an entry that is left.
-        let closure = self.judge_entries();
+        let closure = self.at_entries;
         let shown = open.iter().find(|(node, _)| after.is_up(**node) == closure.is_none());
         let Some((node, at)) = shown.or_else(|| open.iter().next()) else { return };
         self.record(key, &old.url(*at), closure);
@@ -174,28 +233,15 @@ impl<'a> Visitors<'a> {
         Some(if self.has_entry_left { Closure::AddressStays(address) } else { Closure::NoEntry })
     }
 
-    fn judge_entries(&self) -> Option<Closure> {
-        if !self.has_entry_left {
-            return Some(Closure::NoEntry);
-        }
-        let after = self.after.view;
-        if after.public_zones().any(|zone| find_keeper(after, zone).is_some()) {
-            return None;
-        }
-
-        let before = self.before.view;
-        let is_some_lost = self.serving.iter().any(|node| !after.is_up(*node));
-        let closure = if before.has_public_name_keeper() { Closure::NoKeeper } else { Closure::NameStays };
-        // A name server need not run the proxy.
-        let was_delegated = before.delegated_zone().is_some_and(|zone| find_keeper(before, zone).is_some());
-        (is_some_lost || was_delegated).then_some(closure)
-    }
-
     /// Records that a stack has a public URL. It keeps one risk for each remedy.
     fn record(&mut self, key: &ServiceKey, url: &str, closure: Option<Closure>) {
         self.found.stacks.insert(key.stack.clone());
         let Some(closure) = closure else { return };
         let (cause, remedy) = match (closure, self.serving.as_slice()) {
+            (Closure::NoEntry, _) if has_failed_visit(self.after.view) => (
+                "the other nodes do not reach the proxy of any public node that is left".to_string(),
+                "dunlin problems # names each port to open".to_string(),
+            ),
             (Closure::NoEntry, [only]) => (
                 format!("{} is the only node that the internet reaches", node_name(self.before.view, *only)),
                 "add a second small server with a public address".to_string(),
@@ -203,6 +249,14 @@ impl<'a> Visitors<'a> {
             (Closure::NoEntry, _) => (
                 "the internet would reach none of the other nodes".to_string(),
                 "add a small server with a public address at another site".to_string(),
+            ),
+            (Closure::NoFamily(family), _) => (
+                format!("visitors with only {} would reach no node", family.as_str()),
+                format!("add a second server with a public {} address", family.as_str()),
+            ),
+            (Closure::NotDelegated, _) => (
+                "resolvers would reach none of the name servers that are left".to_string(),
+                "dunlin problems # names each record to create, and each port to open".to_string(),
             ),
             (Closure::NameStays, _) => (
                 "nothing sends visitors to the other public nodes".to_string(),

@@ -126,7 +126,7 @@ pub fn list(view: &View) -> BTreeMap<String, Need> {
     let own = index_by_name(view, |certificate| certificate.issuer == Issuer::Operator);
     let mut needs = BTreeMap::new();
     for (host, scheme) in hosts {
-        let (key, method) = match (find_covering(view, &own, &host), records.find_zone(&host)) {
+        let (key, method) = match (find_covering(view, &own, &host), find_dns_order(view, &host)) {
             (Some((key, _)), _) => (key.to_string(), Method::Own),
             (None, _) if host.is_top_level_wildcard() => {
                 // A stored certificate is still presented, so its flaw must show.
@@ -135,11 +135,7 @@ pub fn list(view: &View) -> BTreeMap<String, Need> {
                 }
                 (host.to_string(), Method::Impossible)
             }
-            (None, Some((zone, uses_wildcards))) => {
-                let shared =
-                    host.wildcard().filter(|it| uses_wildcards && host.as_str() != zone && !it.is_top_level_wildcard());
-                (shared.as_ref().unwrap_or(&host).to_string(), Method::Dns(zone.to_string()))
-            }
+            (None, Some((name, zone))) => (name.to_string(), Method::Dns(zone.to_string())),
             (None, None) if host.is_in_private_zone() => (host.to_string(), Method::PrivateCa),
             (None, None) if host.is_public() && !host.is_wildcard() => (host.to_string(), Method::Http),
             (None, None) if scheme == Scheme::Both => continue,
@@ -148,6 +144,16 @@ pub fn list(view: &View) -> BTreeMap<String, Need> {
         needs.entry(key).or_insert_with(|| Need { method, hosts: BTreeSet::new() }).hosts.insert(host);
     }
     needs
+}
+
+/// The name of the certificate that DNS-01 can get for a host, and the zone whose provider proves it. A provider serves
+/// nothing inside the zone that is delegated to the cluster.
+fn find_dns_order<'a>(view: &'a View, host: &HostName) -> Option<(HostName, &'a str)> {
+    let (zone, uses_wildcards) = view.http().find_zone(host)?;
+    let shared = host.wildcard().filter(|it| uses_wildcards && host.as_str() != zone && !it.is_top_level_wildcard());
+    let name = shared.unwrap_or_else(|| host.clone());
+    let is_delegated = view.delegated_zone().is_some_and(|delegated| name.is_within(&delegated.name));
+    (!is_delegated).then_some((name, zone))
 }
 
 /// A certificate with the key of its register.

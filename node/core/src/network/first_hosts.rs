@@ -5,11 +5,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, FirstHosts, Phase, Reach, ServiceKey, Slot};
+use dunlin_gossip::model::{Allocation, FirstHosts, Phase, Reach, ServiceKey, Slot, is_public};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
-use super::nat::is_nat_entry;
+use super::nat::{has_public_ports, is_nat_entry};
 use crate::snapshot::{Batch, Snapshot};
+use crate::view::headers::header_of;
 use crate::view::{View, service_key};
 
 /// The writes for the services that have ports on this node.
@@ -24,7 +25,7 @@ pub(crate) fn plan_records(cluster: Snapshot<'_>) -> Batch {
     let mut batch = Batch::new();
     for (key, is_adopted) in services {
         let register = RecordId::first_hosts(key);
-        let Some(next) = revise(cluster.view, key, is_adopted) else { continue };
+        let Some(next) = revise(cluster, key, is_adopted) else { continue };
         // The view gets a write of this node only once that is on disk.
         let written = cluster.gossip.state().upcoming_value(&register).and_then(|record| record.read_as());
         if written.as_ref() != Some(&next) {
@@ -41,18 +42,27 @@ fn has_opened_ports(alloc: &Allocation) -> bool {
 }
 
 /// A service's next record, if this node has to write one. `is_adopted` is true if an earlier agent has started it.
-fn revise(view: &View, key: &ServiceKey, is_adopted: bool) -> Option<FirstHosts> {
+fn revise(cluster: Snapshot<'_>, key: &ServiceKey, is_adopted: bool) -> Option<FirstHosts> {
+    let view = cluster.view;
     let (_, manifest) = view.stacks().get(&key.stack)?;
     let count = view.services().get(key)?.service.mode.count().unwrap_or(0);
     if view.of_service(key).any(|(node, _, alloc)| node < view.me() && has_opened_ports(alloc) && view.is_up(node)) {
         return None;
     }
 
-    let is_entry = |node: &NodeId| view.sites().is_entry(*node);
+    // A global IPv6 address makes no entry, but the internet may still reach it.
+    let may_be_public = |node: &NodeId| {
+        view.sites().is_entry(*node) || header_of(view, *node).is_some_and(|header| is_public(header.service_address))
+    };
+    // No deploy has printed a host that has joined since. An upgrade spares a private one, which a router may lead to.
+    let is_first = |node: &NodeId| {
+        let admission = cluster.gossip.state().value(&RecordId::roster(*node));
+        admission.is_none_or(|record| record.hlc() < manifest.deployed) || is_adopted && !may_be_public(node)
+    };
     let claims = || view.of_service(key).filter(|(.., alloc)| alloc.phase != Phase::Stopping);
     let known = view.addressing().first_hosts.get(key);
     let mut next = known.cloned().unwrap_or_else(|| FirstHosts {
-        hosts: claims().map(|(node, ..)| node).collect(),
+        hosts: claims().map(|(node, ..)| node).filter(is_first).collect(),
         is_public: false,
         unplaced: (1..=count).take(FirstHosts::MAX).collect(),
         deployed: manifest.deployed,
@@ -60,23 +70,24 @@ fn revise(view: &View, key: &ServiceKey, is_adopted: bool) -> Option<FirstHosts>
     });
     if next.deployed < manifest.deployed {
         // A later deploy makes no port public, because it may be about something else.
-        if !view.of_service(key).any(|(node, ..)| is_entry(&node)) {
+        if !view.of_service(key).any(|(node, ..)| may_be_public(&node)) {
             next.is_public = false;
-            next.hosts.retain(|node| !is_entry(node));
+            next.hosts.retain(|node| !may_be_public(node));
         }
-        next.hosts.extend(claims().map(|(node, ..)| node).filter(|node| !is_entry(node)));
+        next.hosts.extend(claims().map(|(node, ..)| node).filter(|node| !may_be_public(node)));
         next.deployed = manifest.deployed;
         next.is_inherited = false;
     }
     for (node, _, alloc) in claims() {
         if let Slot::Number(number) = alloc.replica.slot
             && next.unplaced.remove(&number)
+            && is_first(&node)
         {
             next.hosts.insert(node);
         }
     }
     // A host behind a cloud's NAT learns late that it is an entry.
-    next.is_public |= next.hosts.iter().any(is_entry);
+    next.is_public |= next.hosts.iter().any(|node| has_public_ports(view, *node));
     next.hosts = next.hosts.into_iter().take(FirstHosts::MAX).collect();
     (known != Some(&next)).then_some(next)
 }

@@ -44,6 +44,10 @@ pub(super) fn build<'a>(view: &View, services: impl Iterator<Item = &'a ServiceK
     let headers = || view.nodes().iter().filter_map(|(node, known)| Some((*node, known.stated()?)));
     map.hosts.extend(headers().filter_map(|(node, header)| Some((node, header.ingress.clone()?))));
     map.filtered.extend(headers().flat_map(|(node, header)| header.filtered_ports.iter().map(move |it| (node, *it))));
+    // A full list may lack some of the ports that its host restricts.
+    for (node, _) in headers().filter(|(_, header)| header.filtered_ports.len() >= NodeHeader::MAX_FILTERED) {
+        map.filtered.extend(map.ports.keys().map(|port| (node, *port)));
+    }
     for (address, options) in &view.addressing().floating {
         map.floating.insert(*address, floating::may_own(view, *address, options).collect());
         map.behind_nat.extend(floating::candidate_behind_nat(view, *address, options).map(|_| *address));

@@ -58,7 +58,7 @@ pub(crate) fn revise(view: &View, header: &NodeHeader) -> Option<Vec<PortOpening
 
 /// The closures of one service. It has none while no replica has a host, which other problems report.
 pub(crate) fn find_closures(view: &View, service: &ServiceKey) -> Vec<Closure> {
-    if view.sites().is_empty() {
+    if view.sites().entries().is_empty() && view.sites().is_empty() {
         return Vec::new();
     }
     let live = view.of_service(service).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node));

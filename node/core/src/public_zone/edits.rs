@@ -8,6 +8,7 @@ use dunlin_gossip::model::PublicZone;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_routes::HostName;
 
+use super::records::is_bare_domain;
 use crate::contract::AddressRejection;
 use crate::network::floating::is_valid_hook;
 use crate::snapshot::Batch;
@@ -38,7 +39,7 @@ pub(crate) fn add(view: &View, zone: &str, hook: Option<String>) -> Result<(Batc
     match &hook {
         Some(hook) if !is_valid_hook(hook) => return Err(AddressRejection::InvalidHook),
         // The zone has only addresses, so delegating a whole domain would end its mail.
-        None if name.split('.').count() < 3 => return Err(AddressRejection::BareDomain { zone: name }),
+        None if is_bare_domain(&name) => return Err(AddressRejection::BareDomain { zone: name }),
         Some(_) | None => {}
     }
     let known = if hook.is_some() { view.zone_with_hook() } else { view.delegated_zone() };
@@ -56,7 +57,7 @@ pub(crate) fn add(view: &View, zone: &str, hook: Option<String>) -> Result<(Batc
 }
 
 fn list_warnings(view: &View, zone: &PublicZone) -> Vec<String> {
-    let entries = view.sites().entries();
+    let entries = view.sites().candidates();
     let mut warnings = Vec::new();
     if entries.len() == 1 {
         warnings.push(format!("the internet reaches only one node, so {} is lost with that node", zone.name));

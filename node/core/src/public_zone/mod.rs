@@ -4,6 +4,8 @@
 //! All of it is computed from the view. The agent answers the queries and runs the hook.
 
 pub(crate) mod edits;
+pub mod records;
+pub mod visits;
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -13,64 +15,114 @@ use core::net::IpAddr;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{NodeHeader, PublicZone, is_public};
+use dunlin_gossip::model::{NodeHeader, PublicZone, Visit, is_public};
 pub use edits::parse_name;
 
 use crate::view::View;
+use crate::view::candidates::{Candidate, Origin};
 use crate::view::headers::{header_of, live_headers};
 
 /// The most name servers of a zone. Their NS records then fit into a small answer.
 const MAX_NAME_SERVERS: usize = 8;
 
-/// The reasons to leave an entry out of a public name, the gravest first. A healthy entry has the lowest value.
+/// The reasons to leave an address out of a public name, the gravest first. A healthy one has the lowest value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Defects {
     is_down: bool,
+    /// True for an IPv6 address on the card of an entry, until a peer has visited it.
+    is_guess: bool,
+    has_failed_visit: bool,
     lacks_proxy: bool,
     is_suspect: bool,
     is_drained: bool,
+    is_unvisited: bool,
 }
 
 impl Defects {
-    fn of(view: &View, node: NodeId) -> Self {
+    fn of(view: &View, node: NodeId, candidate: Candidate) -> Self {
         let has_proxy = |header: &NodeHeader| header.ingress.is_some() && header.network_faults.failure.is_none();
+        let header = header_of(view, node);
+        let visit = header.and_then(|header| header.public_addresses.visits.get(&candidate.address));
         Self {
             is_down: !view.is_up(node) && !planted(Bug::DeadEntryAnswered),
-            lacks_proxy: !header_of(view, node).is_some_and(has_proxy),
+            is_guess: is_guess(candidate) && visit.is_none(),
+            has_failed_visit: matches!(visit, Some(Visit::Failed(..))),
+            lacks_proxy: !header.is_some_and(has_proxy),
             is_suspect: view.nodes().get(&node).is_some_and(|known| known.state == Some(MemberState::Suspect)),
             is_drained: view.is_drained(node),
+            is_unvisited: visit.is_none(),
         }
+    }
+
+    /// True if visitors would get an answer, as far as the cluster knows.
+    const fn is_usable(self) -> bool {
+        !(self.is_down || self.is_guess || self.has_failed_visit || self.lacks_proxy)
     }
 }
 
-/// The entries that a public name leads to, in the order of their ids.
-///
-/// A healthy entry is alive and not drained, and its proxy works. If none is healthy, the list has those with the
-/// mildest defects, because an empty answer helps no visitor. So it is empty only in a cluster without entries.
-#[must_use]
-pub fn healthy_entries(view: &View) -> Vec<NodeId> {
-    let entries = || view.sites().entries().keys().copied();
-    let mildest = entries().map(|node| Defects::of(view, node)).min();
-    entries().filter(|node| Some(Defects::of(view, *node)) == mildest).collect()
+/// True for an IPv6 address that only the host itself has found.
+pub(crate) fn is_guess(candidate: Candidate) -> bool {
+    candidate.address.is_ipv6() && candidate.origin == Origin::Card
 }
 
-/// The public addresses of the healthy entries, sorted.
+/// The candidates of all entries, in the order of the nodes' ids.
+fn judge_candidates(view: &View) -> Vec<(NodeId, IpAddr, Defects)> {
+    let mut judged = Vec::new();
+    for (node, candidates) in view.sites().candidates() {
+        judged.extend(candidates.iter().map(|it| (*node, it.address, Defects::of(view, *node, *it))));
+    }
+    judged
+}
+
+/// The addresses at which visitors would get an answer, each with its entry.
+pub(crate) fn list_usable(view: &View) -> impl Iterator<Item = (NodeId, IpAddr)> {
+    judge_candidates(view).into_iter().filter(|(.., defects)| defects.is_usable()).map(|(node, at, _)| (node, at))
+}
+
+/// The addresses that a public name leads to, each with its entry: in each IP family, those with the mildest defects.
+///
+/// A failed visit may be the visiting peers' fault, so it never removes the last live IPv4 address. Broken IPv6 goes,
+/// because clients try it first and can do without. The list is empty only if no entry has a candidate.
+fn list_healthy(view: &View) -> Vec<(NodeId, IpAddr)> {
+    let judged = judge_candidates(view);
+    let find_mildest =
+        |is_ipv4: bool| judged.iter().filter(|(_, at, _)| at.is_ipv4() == is_ipv4).map(|(.., defects)| *defects).min();
+    let mut ipv4 = find_mildest(true);
+    let mut ipv6 = find_mildest(false);
+    if ipv6.is_some_and(|it| !it.is_down) {
+        ipv4.take_if(|it| it.is_down);
+    }
+    if ipv4.is_some() {
+        ipv6.take_if(|it| !it.is_usable());
+    }
+
+    let healthy =
+        judged.into_iter().filter(|(_, at, defects)| Some(*defects) == if at.is_ipv4() { ipv4 } else { ipv6 });
+    healthy.map(|(node, at, _)| (node, at)).collect()
+}
+
+/// The entries that a public name leads to, in the order of their ids.
+#[must_use]
+pub fn healthy_entries(view: &View) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = list_healthy(view).into_iter().map(|(node, _)| node).collect();
+    nodes.dedup();
+    nodes
+}
+
+/// The addresses that a public name leads to, sorted.
 #[must_use]
 pub fn healthy_addresses(view: &View) -> Vec<IpAddr> {
-    let mut addresses: Vec<IpAddr> =
-        healthy_entries(view).into_iter().flat_map(|node| public_addresses(view, node)).collect();
+    let mut addresses: Vec<IpAddr> = list_healthy(view).into_iter().map(|(_, address)| address).collect();
     addresses.sort_unstable();
     addresses.dedup();
     addresses
 }
 
-/// The public addresses of an entry: at most one of each IP family. Other nodes have none.
-fn public_addresses(view: &View, node: NodeId) -> Vec<IpAddr> {
-    let Some(first) = view.sites().entries().get(&node).copied() else { return Vec::new() };
-    let advertised =
-        header_of(view, node).into_iter().flat_map(|header| [Some(header.service_address), header.second_address]);
-    let second = advertised.flatten().find(|address| is_public(*address) && address.is_ipv4() != first.is_ipv4());
-    [first].into_iter().chain(second).collect()
+/// The addresses of an entry as a name server. They depend on no visit, because the operator copies them by hand.
+fn list_server_addresses(view: &View, node: NodeId) -> Vec<IpAddr> {
+    let candidates = view.sites().candidates_of(node);
+    let known = candidates.iter().filter(|candidate| candidates.len() == 1 || !is_guess(**candidate));
+    known.map(|candidate| candidate.address).collect()
 }
 
 /// An entry that answers for the delegated zone.
@@ -87,10 +139,9 @@ pub struct NameServer {
 /// The name servers of a zone, whether they are up or not.
 #[must_use]
 pub fn name_servers(view: &View, zone: &str) -> Vec<NameServer> {
-    let servers = view.sites().entries().iter().map(|(node, address)| NameServer {
-        node: *node,
-        name: format_server_name(zone, *address),
-        addresses: public_addresses(view, *node),
+    let servers = view.sites().candidates().keys().filter_map(|node| {
+        let addresses = list_server_addresses(view, *node);
+        Some(NameServer { node: *node, name: format_server_name(zone, *addresses.first()?), addresses })
     });
     servers.take(MAX_NAME_SERVERS).collect()
 }
@@ -110,7 +161,7 @@ fn format_server_name(zone: &str, address: IpAddr) -> String {
 #[must_use]
 pub fn listen_addresses(view: &View) -> Vec<IpAddr> {
     let Some(header) = header_of(view, view.me()) else { return Vec::new() };
-    let public = public_addresses(view, view.me());
+    let public = list_server_addresses(view, view.me());
     let mut addresses: Vec<IpAddr> = public.into_iter().flat_map(|public| find_arrivals(header, public)).collect();
     addresses.sort_unstable();
     addresses.dedup();
@@ -138,10 +189,15 @@ fn find_arrivals(header: &NodeHeader, public: IpAddr) -> Vec<IpAddr> {
 /// the list of the others.
 #[must_use]
 pub fn hook_runner(view: &View) -> Option<NodeId> {
-    if !view.sites().entries().keys().any(|node| view.is_up(*node)) {
+    if !has_live_entry(view) {
         return None;
     }
     live_headers(view).map(|(node, _)| node).min_by_key(|node| (!view.sites().is_entry(*node), *node))
+}
+
+/// True if a public name has a live node to lead to.
+pub(crate) fn has_live_entry(view: &View) -> bool {
+    view.sites().candidates().keys().any(|node| view.is_up(*node))
 }
 
 /// The first live node that keeps a name alive: one of its name servers, or the node that runs its hook.

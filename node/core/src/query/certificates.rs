@@ -110,7 +110,7 @@ fn examine_needed(
     };
     let flaw = certificate.and_then(|it| explain_flaw(view, it, &need.hosts));
     let obstacle = match &order.failure {
-        _ if need.method == Method::Impossible => flaw.is_none().then(|| explain_impossible(key)),
+        _ if need.method == Method::Impossible => flaw.is_none().then(|| explain_impossible(view, key)),
         _ if need.method == Method::Own && certificate.is_none() => {
             let text = "`dunlin ca rotate` has missed its key; add it again".to_string();
             Some((ProblemReason::CertificateMissing, text, ADD_OWN.to_string()))
@@ -183,9 +183,12 @@ pub(super) fn explain_flaw<'a>(
     Some((reason, verdict.to_string(), format!("{ADD_OWN} ISSUERS")))
 }
 
-fn explain_impossible(name: &str) -> Finding {
+fn explain_impossible(view: &View, name: &str) -> Finding {
+    let is_delegated =
+        HostName::parse(name).zip(view.delegated_zone()).is_some_and(|(it, zone)| it.is_within(&zone.name));
     let (text, remedy) = match name.strip_prefix("*.") {
         Some(zone) if !zone.contains('.') => (TOP_LEVEL_WILDCARD, String::new()),
+        Some(_) if is_delegated => ("no CA can check a wildcard inside the public zone; list the names", String::new()),
         Some(zone) => ("a wildcard needs access to its zone in DNS", format!("dunlin cert dns add {zone} PROVIDER")),
         None => ("no CA signs such a name; end it in .internal, or set https: false", String::new()),
     };

@@ -186,7 +186,7 @@ fn describe_moved(view: &View, port: &ServicePort<'_>) -> Option<String> {
     let name = node_name(view, *entry);
     let publish = if port.cluster_port().is_some() { "x-dunlin.publish: public or " } else { "" };
     Some(format!(
-        "port {} stays closed to the internet, because its replica has only moved to {name}; \
+        "port {} stays closed to the internet, because no deploy has put its replica on {name}; \
          {publish}the constraint node.hostname=={name} opens it",
         port.spec.published.map_or_else(|| port.spec.name.clone(), |number| number.to_string())
     ))

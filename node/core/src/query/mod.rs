@@ -25,6 +25,7 @@ mod ports;
 mod problems;
 mod public_zones;
 mod rollouts;
+mod route_risks;
 mod routes;
 mod rows;
 mod runs;
@@ -68,6 +69,7 @@ pub use problems::ports::port_problems;
 pub use problems::{ProblemRow, problems};
 pub use public_zones::{PublicZoneRow, ZoneRecordRow, public_zones};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
+pub use route_risks::RouteRisks;
 pub use routes::{RouteRow, routes};
 pub use rows::{
     AllocationRow, AutoscaleRow, ExitRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow,
@@ -108,7 +110,8 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
     let header = known.header.as_deref();
     let text = |value: Option<&String>| value.cloned().unwrap_or_default();
     let orders = view.orders_of(id);
-    let outside = known.stated().and_then(NodeHeader::outside_address);
+    let outside =
+        view.sites().entries().get(&id).copied().or_else(|| known.stated().and_then(NodeHeader::outside_address));
     Some(NodeRow {
         id: id.to_string(),
         name: header.map_or_else(String::new, |h| h.name.to_string()),

@@ -1,19 +1,18 @@
 //! Lists the public names with the records that they need: the rows of `GET /v1/public-zones`.
 
-use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::PublicZone;
+use dunlin_gossip::model::{FaultKind, PublicZone};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ZoneRecordKind;
 use super::problems::public_zones::{find_fault, of_zone};
 use crate::engine::Node;
-use crate::http::routes;
-use crate::public_zone::{healthy_addresses, healthy_entries, hook_runner, name_servers};
+use crate::public_zone::records::{WantedRecords, list_findings};
+use crate::public_zone::{healthy_addresses, healthy_entries, hook_runner};
 use crate::text::node_name;
 use crate::view::View;
 
@@ -36,6 +35,9 @@ pub struct PublicZoneRow {
     pub entry_addresses: Vec<String>,
     /// The records that the operator creates at the DNS provider.
     pub records: Vec<ZoneRecordRow>,
+    /// The names of the name servers and routes whose records the last check has not found there.
+    #[serde(default)]
+    pub missing: Vec<String>,
 }
 
 /// A record at the operator's DNS provider.
@@ -47,13 +49,16 @@ pub struct ZoneRecordRow {
     pub kind: String,
     /// An address, or a name without the last dot.
     pub value: String,
+    /// For the records of a name server: the id of its node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_id: Option<String>,
 }
 
 impl ZoneRecordRow {
     /// A record with this name, type and value.
     #[must_use]
     pub fn new(name: &str, kind: &str, value: &str) -> Self {
-        Self { name: name.to_string(), kind: kind.to_string(), value: value.to_string() }
+        Self { name: name.to_string(), kind: kind.to_string(), value: value.to_string(), node_id: None }
     }
 }
 
@@ -65,24 +70,26 @@ pub fn public_zones(node: &Node) -> Vec<PublicZoneRow> {
 }
 
 fn build_row(view: &View, zone: &PublicZone) -> PublicZoneRow {
+    let wanted = WantedRecords::new(view, zone);
     let mut records = Vec::new();
-    let mut kept_by: Vec<NodeId> = Vec::new();
-    if zone.hook.is_some() {
-        kept_by.extend(hook_runner(view));
-    } else {
-        for server in name_servers(view, &zone.name) {
-            kept_by.push(server.node);
-            records.push(ZoneRecordRow::new(&zone.name, ZoneRecordKind::Ns.as_str(), &server.name));
-            for address in &server.addresses {
-                let kind = if address.is_ipv4() { ZoneRecordKind::A } else { ZoneRecordKind::Aaaa };
-                records.push(ZoneRecordRow::new(&server.name, kind.as_str(), &address.to_string()));
-            }
+    let mut kept_by: Vec<NodeId> = zone.hook.as_ref().and_then(|_| hook_runner(view)).into_iter().collect();
+    for server in &wanted.servers {
+        kept_by.push(server.node);
+        let mut own = Vec::from([ZoneRecordRow::new(&zone.name, ZoneRecordKind::Ns.as_str(), &server.name)]);
+        for address in &server.addresses {
+            let kind = if address.is_ipv4() { ZoneRecordKind::A } else { ZoneRecordKind::Aaaa };
+            own.push(ZoneRecordRow::new(&server.name, kind.as_str(), &address.to_string()));
         }
+        records.extend(own.into_iter().map(|row| ZoneRecordRow { node_id: Some(server.node.to_string()), ..row }));
     }
-    // The delegated zone follows a failure sooner than a hook, so the routes point at it if there is one.
-    if zone.hook.is_none() || view.delegated_zone().is_none() {
-        records.extend(list_aliases(view, zone));
+    for alias in &wanted.aliases {
+        let kind = if alias.is_bare { ZoneRecordKind::Alias } else { ZoneRecordKind::Cname };
+        records.push(ZoneRecordRow::new(&alias.name, kind.as_str(), &zone.name));
     }
+
+    let findings = list_findings(view);
+    let names = wanted.servers.iter().map(|it| &it.name).chain(wanted.aliases.iter().map(|it| &it.name));
+    let missing = names.filter(|name| findings.contains_key(&(FaultKind::RECORD_MISSING, name.as_str())));
 
     let problem = of_zone(view, zone).map(|row| (row.reason, row.text)).or_else(|| find_fault(view, zone));
     let (state, detail) = problem.unwrap_or_else(|| ("registered".to_string(), String::new()));
@@ -95,27 +102,6 @@ fn build_row(view: &View, zone: &PublicZone) -> PublicZoneRow {
         entries: healthy_entries(view).into_iter().map(|node| node_name(view, node)).collect(),
         entry_addresses: healthy_addresses(view).iter().map(ToString::to_string).collect(),
         records,
+        missing: missing.cloned().collect(),
     }
-}
-
-/// The records that point the public names of the routes and of the page at `zone`. A name needs none if the cluster
-/// keeps it itself.
-fn list_aliases(view: &View, zone: &PublicZone) -> Vec<ZoneRecordRow> {
-    let mut names = BTreeSet::new();
-    for host in routes::resolve(view).into_iter().map(|route| route.route.host).chain(view.http().page_name()) {
-        let is_kept = view.delegated_zone().is_some_and(|it| host.is_within(&it.name))
-            || view.zone_with_hook().is_some_and(|it| host.as_str() == it.name);
-        if host.is_public() && !is_kept {
-            names.insert(host.to_string());
-        }
-    }
-
-    let mut aliases = Vec::new();
-    for name in names {
-        let is_parent = zone.name.strip_suffix(name.as_str()).is_some_and(|rest| rest.ends_with('.'));
-        let is_bare = is_parent || name.split('.').count() == 2;
-        let kind = if is_bare { ZoneRecordKind::Alias } else { ZoneRecordKind::Cname };
-        aliases.push(ZoneRecordRow::new(&name, kind.as_str(), &zone.name));
-    }
-    aliases
 }

@@ -545,6 +545,7 @@ pub(crate) fn manifests(siblings: &[Record]) -> Option<Vec<(&Record, StackManife
 }
 
 /// The service that a register's key names.
-pub(crate) fn service_key(key: &[u8]) -> Option<ServiceKey> {
+#[must_use]
+pub fn service_key(key: &[u8]) -> Option<ServiceKey> {
     ServiceKey::parse(core::str::from_utf8(key).ok()?)
 }

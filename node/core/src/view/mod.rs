@@ -4,6 +4,7 @@
 //! reports it. A stack's manifest takes effect only once every service that it names has arrived.
 
 mod apply;
+pub mod candidates;
 mod claims;
 pub(crate) mod copies;
 mod cron;
@@ -49,7 +50,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
+pub use apply::service_key;
+pub(crate) use apply::{Change, ServiceChange, manifests};
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;

@@ -121,13 +121,13 @@ impl View {
         } else {
             self.with_stopped.remove(&node);
         }
-        self.update_sites(node, stated.as_deref());
         self.store_header(node, stated);
         true
     }
 
     fn store_header(&mut self, node: NodeId, stated: Option<Arc<NodeHeader>>) {
         let header = stated.as_ref().map(|stated| with_labels(stated, self.orders_of(node)));
+        self.update_sites(node, header.as_deref());
         self.zoned_nodes -= usize::from(zone_of(self, node).is_some());
         let known = self.known_mut(node);
         known.has_header = header.is_some();

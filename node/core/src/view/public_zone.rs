@@ -36,6 +36,12 @@ impl View {
         self.delegated_zone().is_some() || self.zone_with_hook().is_some()
     }
 
+    /// A number that changes whenever the routes, the entries or the public names do.
+    #[must_use]
+    pub const fn public_names_version(&self) -> u64 {
+        self.addressing.map_version
+    }
+
     pub(super) fn apply_public_zone(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let slot = if *id == RecordId::public_zone(false) {
             &mut self.public_zones.delegated
@@ -51,6 +57,7 @@ impl View {
             }
             None => *slot = None,
         }
+        self.addressing.map_version += 1;
         Change::Nothing
     }
 }

@@ -1,7 +1,7 @@
 //! Derives from the nodes' headers which nodes share a site, and which the internet reaches
 //! (`docs/src/design/sites.md`).
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -11,6 +11,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::NodeHeader;
 
 use super::View;
+use super::candidates::{Candidate, OwnCandidates};
 
 /// A set of nodes that share an uplink or a private network. Its name is the lowest of their outside addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -26,7 +27,7 @@ impl fmt::Display for Site {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Facts {
     outside: IpAddr,
-    /// True if the node advertises `outside`. Otherwise it is behind a NAT.
+    /// True if the node advertises a public IPv4 address. Otherwise a router may shield it.
     is_advertised: bool,
     is_reached: bool,
     neighbour: Option<NodeId>,
@@ -43,26 +44,47 @@ impl Facts {
     }
 }
 
-/// The sites and entries of a cluster, whether their nodes are up or not. It is empty for a cluster on one LAN.
+/// The sites and entries of a cluster, whether their nodes are up or not. A cluster on one LAN has neither.
 ///
 /// A node has no site while it has no outside address and no such node names it as a neighbour.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sites {
     facts: BTreeMap<NodeId, Facts>,
     sites: BTreeMap<NodeId, Site>,
+    own_candidates: BTreeMap<NodeId, OwnCandidates>,
     entries: BTreeMap<NodeId, IpAddr>,
+    /// The entries that would be none without their labels.
+    stated_entries: BTreeSet<NodeId>,
+    /// The candidates of the entries, without those that operators keep out of the public names. No list is empty.
+    candidates: BTreeMap<NodeId, Vec<Candidate>>,
 }
 
 impl Sites {
-    fn derive(facts: BTreeMap<NodeId, Facts>) -> Self {
+    fn derive(facts: BTreeMap<NodeId, Facts>, own_candidates: BTreeMap<NodeId, OwnCandidates>) -> Self {
         let mut by_address: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
         for (node, own) in &facts {
             by_address.entry(own.outside).or_default().push(*node);
         }
 
-        // A router that several nodes share forwards single ports at most, so none of them has the whole address.
-        let is_entry = |own: &Facts| own.is_advertised || own.is_reached && by_address[&own.outside].len() == 1;
-        let entries = facts.iter().filter(|(_, own)| is_entry(own)).map(|(node, own)| (*node, own.outside)).collect();
+        let mut entries = BTreeMap::new();
+        let mut stated_entries = BTreeSet::new();
+        let mut candidates = BTreeMap::new();
+        let none = OwnCandidates::default();
+        for node in facts.keys().chain(own_candidates.keys().filter(|node| !facts.contains_key(*node))) {
+            // A router that several nodes share forwards single ports at most, so none of them has the whole address.
+            let seen = facts.get(node).filter(|it| it.is_reached && by_address[&it.outside].len() == 1);
+            let own = own_candidates.get(node).unwrap_or(&none);
+            let seen = seen.map(|it| it.outside);
+            let mut chosen = own.choose(seen);
+            if !chosen.is_empty() && !own.makes_entry_by_itself(seen) {
+                stated_entries.insert(*node);
+            }
+            entries.extend(chosen.first().map(|first| (*node, first.address)));
+            chosen.retain(|candidate| !own.withholds(candidate.address));
+            if !chosen.is_empty() {
+                candidates.insert(*node, chosen);
+            }
+        }
 
         let sharing = by_address.values().flat_map(|nodes| nodes.iter().map(|node| (*node, nodes[0])));
         let neighbours = facts.iter().filter_map(|(node, own)| Some((*node, own.neighbour?)));
@@ -83,10 +105,10 @@ impl Sites {
                 }
             }
         }
-        Self { facts, sites, entries }
+        Self { facts, sites, own_candidates, entries, stated_entries, candidates }
     }
 
-    /// True if no node has an outside address.
+    /// True if no node has an outside address. The cluster may still have entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.facts.is_empty()
@@ -103,26 +125,44 @@ impl Sites {
         self.sites.iter().map(|(node, site)| (*node, *site))
     }
 
-    /// The nodes that the internet reaches, each with its public address.
+    /// The nodes that the internet may reach, each with its public address. That is IPv4 if the node has one.
     #[must_use]
     pub const fn entries(&self) -> &BTreeMap<NodeId, IpAddr> {
         &self.entries
     }
 
-    /// True if the internet reaches the node.
+    /// The entries that a public name may lead to, each with its addresses, IPv4 first.
+    #[must_use]
+    pub const fn candidates(&self) -> &BTreeMap<NodeId, Vec<Candidate>> {
+        &self.candidates
+    }
+
+    /// The addresses of one node that a public name may lead to, IPv4 first.
+    #[must_use]
+    pub fn candidates_of(&self, node: NodeId) -> &[Candidate] {
+        self.candidates.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    /// True if the internet may reach the node.
     #[must_use]
     pub fn is_entry(&self, node: NodeId) -> bool {
         self.entries.contains_key(&node)
     }
 
-    /// True if other sites can open a connection to the node's agent: it is an entry, or a router forwards its port.
+    /// True if a node is an entry only because an operator has stated its address.
+    #[must_use]
+    pub fn is_stated_entry(&self, node: NodeId) -> bool {
+        self.stated_entries.contains(&node)
+    }
+
+    /// True if other sites can open a connection to the node's agent.
     #[must_use]
     pub fn accepts_peers(&self, node: NodeId) -> bool {
         self.facts.get(&node).is_some_and(|own| own.is_advertised || own.is_reached)
     }
 
-    /// True if two nodes are known to be at different sites. A node without a site has a private address, so it may
-    /// share a site with any node that advertises no public one.
+    /// True if two nodes are known to be at different sites. A node without a site may share one with any node that
+    /// advertises no public IPv4 address.
     #[must_use]
     pub fn are_apart(&self, one: NodeId, other: NodeId) -> bool {
         let is_advertised = |node| self.facts.get(&node).is_some_and(|own| own.is_advertised);
@@ -159,18 +199,21 @@ impl View {
         is_distant(node) && !self.nodes().keys().any(|other| is_distant(*other) && self.is_up(*other))
     }
 
-    /// Derives the sites again if a node's new header changes what they depend on.
+    /// Derives the sites again if a node's new header changes what they depend on. It has the operators' labels.
     pub(super) fn update_sites(&mut self, node: NodeId, header: Option<&NodeHeader>) {
         let own = header.and_then(Facts::of);
-        if self.sites.facts.get(&node) == own.as_ref() {
+        let offered = header.map(OwnCandidates::of).filter(|it| *it != OwnCandidates::default());
+        if self.sites.facts.get(&node) == own.as_ref() && self.sites.own_candidates.get(&node) == offered.as_ref() {
             return;
         }
+
         let mut facts = self.sites.facts.clone();
-        match own {
-            Some(own) => facts.insert(node, own),
-            None => facts.remove(&node),
-        };
-        self.sites = Arc::new(Sites::derive(facts));
+        facts.remove(&node);
+        facts.extend(own.map(|own| (node, own)));
+        let mut own_candidates = self.sites.own_candidates.clone();
+        own_candidates.remove(&node);
+        own_candidates.extend(offered.map(|offered| (node, offered)));
+        self.sites = Arc::new(Sites::derive(facts, own_candidates));
         // Sites and entries decide where ports open.
         self.addressing.map_version += 1;
     }
@@ -178,10 +221,13 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::String;
+
     use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::{Exposure, NodeName};
 
     use super::*;
+    use crate::view::candidates::IPV4_LABEL;
 
     const fn id(n: u8) -> NodeId {
         NodeId([n; 16])
@@ -277,6 +323,58 @@ mod tests {
 
         view.set_member(id(4), MemberState::Alive);
         assert!(!view.may_be_cut_off_from(id(3)));
+    }
+
+    /// Gives node 1 these addresses on its card, and these labels.
+    fn equip(view: &mut View, on_card: &[&str], labels: &[(&str, &str)]) {
+        let mut header = crate::view::headers::header_of(view, id(1)).expect("a header").clone();
+        header.public_addresses.on_card = on_card.iter().map(|address| ip(address)).collect();
+        let labels: BTreeMap<String, String> =
+            labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
+        header.labels = labels.into();
+        view.set_header(id(1), Some(Arc::new(header)));
+    }
+
+    fn list_candidates(view: &View) -> Vec<IpAddr> {
+        view.sites().candidates_of(id(1)).iter().map(|candidate| candidate.address).collect()
+    }
+
+    #[test]
+    fn public_card_beside_a_private_network_makes_an_entry_and_no_site() {
+        let mut view = view_of(&[("10.0.0.11", Exposure::default())]);
+        equip(&mut view, &["198.51.100.1", "2001:db8::1"], &[]);
+        assert_eq!(list_candidates(&view), [ip("198.51.100.1"), ip("2001:db8::1")]);
+        assert!(view.sites().is_empty());
+    }
+
+    #[test]
+    fn global_ipv6_address_alone_makes_no_entry_and_no_site() {
+        let mut view = view_of(&[("2001:db8::1", Exposure::default()), ("192.168.1.12", Exposure::default())]);
+        equip(&mut view, &["2001:db8::1"], &[]);
+        assert!(view.sites().entries().is_empty());
+        assert!(!view.sites().are_apart(id(1), id(2)));
+    }
+
+    #[test]
+    fn ipv6_host_is_an_entry_once_another_site_has_reached_it() {
+        let shielded = behind("2001:db8::1");
+        assert!(!view_of(&[("2001:db8::1", shielded)]).sites().is_entry(id(1)));
+        assert!(view_of(&[("2001:db8::1", Exposure { is_reached: true, ..shielded })]).sites().is_entry(id(1)));
+    }
+
+    #[test]
+    fn stated_address_replaces_the_advertised_one_of_its_family() {
+        let mut view = view_of(&[("198.51.100.1", Exposure::default())]);
+        equip(&mut view, &["198.51.100.1", "2001:db8::1"], &[(IPV4_LABEL, "203.0.113.9")]);
+        assert_eq!(list_candidates(&view), [ip("203.0.113.9"), ip("2001:db8::1")]);
+    }
+
+    #[test]
+    fn withheld_address_is_no_candidate_and_its_node_stays_an_entry() {
+        let mut view = view_of(&[("198.51.100.1", Exposure::default())]);
+        equip(&mut view, &[], &[(IPV4_LABEL, "none")]);
+        assert!(view.sites().candidates().is_empty());
+        assert!(view.sites().is_entry(id(1)));
     }
 
     #[test]

@@ -31,7 +31,7 @@ use crate::Drivers;
 use crate::files::AllocDirs;
 
 /// The folder for copies of volumes, in the engine's root. The engine takes each folder in `volumes` for a volume.
-const ENGINE_STAGING: &str = "dunlin-copies";
+pub(crate) const ENGINE_STAGING: &str = "dunlin-copies";
 
 /// Tells this run of the agent from all others. Nothing on the disk could, because that may return to a snapshot.
 static RUN: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(()));

@@ -127,6 +127,8 @@ pub(crate) struct Exchange {
     pub(crate) fault: Option<RouteFault>,
     /// True if the response asks for a password that the request has not tried. Git and WebDAV begin each visit so.
     pub(crate) is_challenge: bool,
+    /// False for another node's visit, which would fill the access log.
+    pub(crate) is_logged: bool,
     in_flight: Option<InFlight>,
     is_head: bool,
     bytes: u64,
@@ -144,6 +146,7 @@ impl Exchange {
             status: None,
             fault: None,
             is_challenge: false,
+            is_logged: true,
             in_flight: None,
             is_head: method == Method::HEAD,
             bytes: 0,
@@ -189,7 +192,11 @@ impl Drop for Exchange {
         let service = self.in_flight.as_ref().map_or("", |InFlight(site)| &site.entry.service);
         let replica = self.lease.as_ref().map_or("", |lease| &lease.backend.name);
         let fault = self.fault.map_or(if self.is_challenge { "no-password" } else { "" }, RouteFault::as_str);
-        self.proxy.log.record(&self.summary, &Outcome { status, duration, bytes: self.bytes, service, replica, fault });
+        if self.is_logged {
+            self.proxy
+                .log
+                .record(&self.summary, &Outcome { status, duration, bytes: self.bytes, service, replica, fault });
+        }
         if let Some(Lease { backend, sender }) = self.lease.take() {
             backend.release(sender, now);
         }

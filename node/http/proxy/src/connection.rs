@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 
+use crate::body::ResponseBody;
 use crate::clients::{Client, Stage};
 use crate::escape::Escaper;
 use crate::framing::LengthWatch;
@@ -59,6 +60,10 @@ pub(crate) async fn serve(proxy: &'static Proxy, client: Rc<Client>, stream: Tcp
 
 async fn negotiate(proxy: &'static Proxy, client: &Rc<Client>, stream: TcpStream) -> io::Result<()> {
     let (transport, is_http2): (Box<dyn Transport>, bool) = if client.is_tls {
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 1 && first == *b"G" {
+            return Box::pin(serve_without_tls(proxy, stream)).await;
+        }
         let handshake = Box::pin(proxy.acceptor.accept(stream));
         let stream = Box::new(handshake.await?);
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
@@ -74,6 +79,18 @@ async fn negotiate(proxy: &'static Proxy, client: &Rc<Client>, stream: TcpStream
         escaped: Bytes::new(),
     };
     if is_http2 { Box::pin(serve_http2(proxy, stream)).await } else { Box::pin(serve_http1(proxy, stream)).await }
+}
+
+/// Answers one plain `GET` at the port for TLS. Other nodes fetch the token so, because a certificate may be missing.
+async fn serve_without_tls(proxy: &'static Proxy, stream: TcpStream) -> io::Result<()> {
+    let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
+        let answer = request::answer_visit(proxy, request.uri().path());
+        let answer = answer.unwrap_or_else(|| request::bad_request("This port needs https://."));
+        std::future::ready(Ok::<_, !>(answer.map(|content| ResponseBody { content, exchange: None })))
+    });
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).max_header_size(MAX_HEAD as usize).max_buf_size(MAX_BUFFER);
+    builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }
 
 async fn serve_http1(proxy: &'static Proxy, stream: Watched) -> io::Result<()> {

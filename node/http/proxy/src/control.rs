@@ -42,6 +42,8 @@ pub struct Keys {
     pub cluster: String,
     /// The certificate of the private CA, in PEM.
     pub private_ca: Option<String>,
+    /// The text by which other nodes recognize this node's proxy at a public address.
+    pub token: Option<String>,
 }
 
 /// The ports on which the process listens. The firewall redirects 80 and 443 to them.

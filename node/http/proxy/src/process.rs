@@ -45,6 +45,7 @@ pub(crate) struct Proxy {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) acceptor: TlsAcceptor,
     pub(crate) thumbprint: RefCell<Option<String>>,
+    pub(crate) token: RefCell<Option<String>>,
     pub(crate) cluster: RefCell<String>,
     pub(crate) clients: Clients,
     pub(crate) passwords: Verifier,
@@ -73,6 +74,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
             acceptor: tls::build_acceptor(Arc::clone(&certificates)).map_err(io::Error::other)?,
             certificates,
             thumbprint: RefCell::default(),
+            token: RefCell::default(),
             cluster: RefCell::default(),
             clients: Clients::new()?,
             passwords: Verifier::default(),
@@ -158,6 +160,7 @@ impl Proxy {
             Request::SetKeys(keys) => {
                 self.certificates.replace(&keys.identities);
                 self.thumbprint.replace(keys.thumbprint.clone());
+                self.token.replace(keys.token.clone());
                 self.cluster.replace(keys.cluster.clone());
                 tls::set_private_ca(keys.private_ca.as_deref());
             }

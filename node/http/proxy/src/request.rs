@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dunlin_routes::{AddressRange, Choice, Scheme, choose};
+use dunlin_routes::{AddressRange, Choice, Scheme, TOKEN_PATH, choose};
 use hyper::body::Incoming;
 use hyper::header::{
     AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SET_COOKIE, UPGRADE,
@@ -130,6 +130,11 @@ fn find_unencoded_path(request: &Request<RequestBody>) -> Option<String> {
 /// Finds the route of a request and prepares its headers, or returns the proxy's own answer.
 fn route(exchange: &mut Exchange, request: &mut Request<RequestBody>) -> Result<(Rc<Site>, Visitor), Box<Answer>> {
     let proxy = exchange.proxy;
+    if let Some(answer) = answer_visit(proxy, request.uri().path()) {
+        exchange.is_logged = false;
+        return Err(answer);
+    }
+
     let router = proxy.router.borrow();
     let visitor = Visitor::identify(&exchange.client, request.headers(), &router);
     let host = headers::settle_host(request);
@@ -188,6 +193,15 @@ pub(crate) fn are_all_plain(sites: &[SiteRef]) -> bool {
 
 fn explain_refusal() -> Box<Answer> {
     page(StatusCode::SERVICE_UNAVAILABLE, "This site is not served. See `dunlin route ls`.")
+}
+
+/// The answer to another node, which checks that a public address leads to this proxy.
+pub(crate) fn answer_visit(proxy: &Proxy, path: &str) -> Option<Box<Answer>> {
+    if path != TOKEN_PATH {
+        return None;
+    }
+    let token = proxy.token.borrow().clone()?;
+    Some(Box::new(page(StatusCode::OK, "").map(|_| Content::Own(token.into()))))
 }
 
 /// The answer follows from the token and the cluster's account, so every node has it before any order begins.

@@ -33,3 +33,6 @@ pub use refusal::Refusal;
 pub use route::{PathMatch, Protocol, Route, Scheme};
 pub use table::{Backend, Choice, Entry, Table, choose, clean_path};
 pub use verdict::{ChainFlaw, ChainVerdict};
+
+/// The path at which a proxy answers with its node's token, under any host name and without TLS.
+pub const TOKEN_PATH: &str = "/.well-known/dunlin-proxy";

@@ -46,6 +46,7 @@ record!(NodeHeader {
         14 => knows_sites,
         15 => stopped,
         16 => filtered_ports,
+        17 => public_addresses,
     }
 });
 

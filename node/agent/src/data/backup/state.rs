@@ -40,6 +40,7 @@ fn convert_sealed(setting: &mut Setting, convert: impl Fn(&[u8], &Sealed) -> Opt
         | Setting::Address(..)
         | Setting::Protection(..)
         | Setting::HostName(..)
+        | Setting::PublicName(_)
         | Setting::User(_) => return Some(()),
     };
     *field = convert(&context, field)?;
@@ -49,6 +50,9 @@ fn convert_sealed(setting: &mut Setting, convert: impl Fn(&[u8], &Sealed) -> Opt
 pub(super) fn describe_setting(setting: &Setting) -> String {
     if let Setting::User(user) = setting {
         return format!("user {} ({})", user.name, user.grant.role.as_str());
+    }
+    if let Setting::PublicName(zone) = setting {
+        return format!("public name {}", zone.name);
     }
     register_text(&setting.to_record().0)
 }

@@ -13,6 +13,7 @@ use dunlin_core::contract::{Ack, ProblemReason, TrustEvent};
 use dunlin_core::query::ask::{Change, ReplicaAction};
 use dunlin_gossip::contract::MemberState;
 
+use super::kept_data::ConfirmedVolumes;
 use super::{POLL_INTERVAL, is_agent_running};
 use crate::args::Uninstall;
 use crate::client::Client;
@@ -31,7 +32,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a removed agent may take to stop its workloads and exit: the node's own limit, and a margin.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Leaves the cluster, and returns once the agent has exited.
+/// Leaves the cluster, and returns once the agent has exited. Returns the volumes that live nodes had at that moment.
 ///
 /// # Errors
 /// The node is still a member.
@@ -41,9 +42,8 @@ pub(super) fn leave(
     me: &NodeRow,
     nodes: &[NodeRow],
     args: &Uninstall,
-) -> Result<(), Failure> {
+) -> Result<ConfirmedVolumes, Failure> {
     if !nodes.iter().any(is_live_peer) {
-        list_kept_data(client, me)?;
         return Err(Failure::failed("no other node is up"));
     }
     // The data goes first, so that a refusal leaves the node as it was.
@@ -52,7 +52,7 @@ pub(super) fn leave(
         other => other?,
     }
     drain(client, me, Duration::from_secs(args.timeout.into()))?;
-    list_kept_data(client, me)?;
+    let elsewhere = ConfirmedVolumes::fetch(client, me)?;
     warn_of_set_aside(client, me)?;
     let stays_drained = |why: &str| {
         eprintln!("warning: {0} stays drained; `dunlin node undrain {0}` ends that", me.name);
@@ -76,7 +76,8 @@ pub(super) fn leave(
         return Err(stays_drained(explain_missing_removal(&nodes)));
     }
     wait_until(EXIT_TIMEOUT, has_exited)?;
-    render::print_line(&format!("node {} has left the cluster", me.name))
+    render::print_line(&format!("node {} has left the cluster", me.name))?;
+    Ok(elsewhere)
 }
 
 /// Moves some of this node's data to other nodes, and waits for its services there.
@@ -103,10 +104,6 @@ pub(super) fn hand_over_data(
         )));
     }
 
-    for name in &names {
-        let kind = if name.starts_with('/') { "" } else { "volume " };
-        render::print_line(&format!("kept an old copy of {kind}{name}"))?;
-    }
     if let Err(failure) = wait_for_moved_services(client, &me.id, &before, Duration::from_secs(args.timeout.into())) {
         eprintln!("warning: {}", failure.message());
     }
@@ -120,17 +117,6 @@ fn warn_of_set_aside(client: &Client, me: &NodeRow) -> Result<(), Failure> {
         if is_set_aside && row.node.as_ref() == Some(&me.name) {
             eprintln!("warning: set-aside writes of {} stay on this host, and leave the cluster with it", row.subject);
         }
-    }
-    Ok(())
-}
-
-/// Prints the data whose home stays here. Once the node has left, a repeated command could not find it.
-pub(super) fn list_kept_data(client: &Client, me: &NodeRow) -> Result<(), Failure> {
-    for volume in client.get(ListVolumes)?.iter().filter(|volume| volume.node_id == me.id) {
-        render::print_line(&match &volume.volume {
-            folder if folder.starts_with('/') => format!("kept folder {folder}"),
-            name => format!("kept volume {name}: see `docker volume inspect {name}`"),
-        })?;
     }
     Ok(())
 }

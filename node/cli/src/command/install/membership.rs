@@ -63,6 +63,7 @@ pub(super) fn create_or_join(layout: &Layout, args: &Install) -> Result<Membersh
 }
 
 fn load_or_set_up(settings: &Settings) -> Result<Membership, Failure> {
+    dunlin_agent::identity::removed::refuse_removed(&settings.data_dir).map_err(|error| setup_failure(&error))?;
     let credentials = Credentials::load(&settings.data_dir).map_err(|error| setup_failure(&error.into()))?;
     match (credentials, &settings.token) {
         (Some(credentials), token) => check_token(credentials.cluster, token.as_deref()),

@@ -4,6 +4,7 @@
 
 mod config;
 mod files;
+mod kept_data;
 mod layout;
 mod leave;
 mod membership;

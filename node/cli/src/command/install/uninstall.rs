@@ -12,12 +12,13 @@ use dunlin_api::{ListNodes, NodeRow};
 use dunlin_gossip::contract::MemberState;
 use dunlin_transport::{Credentials, NodeKeys};
 
+use super::kept_data::{self, ConfirmedVolumes};
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
 use super::unprivileged::as_agent_user;
 use super::{POLL_INTERVAL, START_TIMEOUT, files, is_agent_running, leave, system};
 use crate::args::Uninstall;
 use crate::client::Client;
-use crate::command::CommandResult;
+use crate::command::{CommandResult, public_zone};
 use crate::failure::{Failure, Kind};
 use crate::render;
 
@@ -33,12 +34,13 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
     if !args.yes {
         confirm(args)?;
     }
+    let mut elsewhere = ConfirmedVolumes::default();
     if args.keep_state {
         if let Err(failure) = as_agent_user(&layout, || hand_over_armed_data(&data_dir, args)) {
             eprintln!("warning: data with failover stays here, and its services wait: {}", failure.message());
         }
     } else {
-        as_agent_user(&layout, || leave_cluster(&data_dir, args))?;
+        elsewhere = as_agent_user(&layout, || leave_cluster(&data_dir, args))?;
     }
     let has_services = layout.is_this_host() && system::has_systemd();
     if has_services {
@@ -50,6 +52,7 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
             render::print_line(&format!("kept {}, and all volumes and folders", data_dir.display()))?;
         }
     } else {
+        as_agent_user(&layout, || kept_data::wipe_and_list(&data_dir, args.wipe.then_some(&elsewhere)))?;
         remove_state(&layout)?;
     }
     files::remove(&layout)?;
@@ -99,7 +102,8 @@ fn confirm(args: &Uninstall) -> Result<(), Failure> {
     if !stdin().is_terminal() {
         return Err(Failure::usage(format!("uninstalling {effect}"), "confirm it with --yes"));
     }
-    crate::command::input::confirm(&format!("Uninstalling {effect}. Volumes stay. Continue?"))
+    let volumes = if args.wipe { "Volumes whose data has moved are deleted" } else { "Volumes stay" };
+    crate::command::input::confirm(&format!("Uninstalling {effect}. {volumes}. Continue?"))
 }
 
 /// Moves the data with failover away. An agent that stops disarms it, so nothing would take over.
@@ -113,13 +117,18 @@ fn hand_over_armed_data(data_dir: &Path, args: &Uninstall) -> Result<(), Failure
 }
 
 /// Leaves the cluster. A failure ends the uninstall, unless `--force` is given: the node's keys are its only way back.
-fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
-    let (Ok(Some(keys)), Ok(Some(_))) = (NodeKeys::load(data_dir), Credentials::load(data_dir)) else { return Ok(()) };
+fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<ConfirmedVolumes, Failure> {
+    let (Ok(Some(keys)), Ok(Some(_))) = (NodeKeys::load(data_dir), Credentials::load(data_dir)) else {
+        return Ok(ConfirmedVolumes::default());
+    };
     if is_turned_away(data_dir) {
         render::print_line("this host is a copy that was turned away, so its original stays in the cluster")?;
-        return render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`");
+        return Ok(ConfirmedVolumes::default());
     }
-    let Err(failure) = try_to_leave(data_dir, args) else { return Ok(()) };
+    let failure = match try_to_leave(data_dir, args) {
+        Ok(elsewhere) => return Ok(elsewhere),
+        Err(failure) => failure,
+    };
     let what = format!("this node cannot leave its cluster: {}", failure.message());
     let removal = format!("dunlin node rm {}", keys.id());
     if !args.force {
@@ -128,26 +137,30 @@ fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
     }
     eprintln!("warning: {what}");
     eprintln!("  if other nodes still list it, run this on one of them: {removal}");
-    Ok(())
+    Ok(ConfirmedVolumes::default())
 }
 
-/// Lists the node's volumes, and leaves the cluster unless the node is alone or was removed.
-fn try_to_leave(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
+/// Leaves the cluster, unless the node is alone or was removed.
+fn try_to_leave(data_dir: &Path, args: &Uninstall) -> Result<ConfirmedVolumes, Failure> {
     let client = crate::client::local(data_dir);
     let nodes = read_nodes(&client, data_dir)?.unwrap_or_default();
     let Some(me) = nodes.iter().find(|node| node.me) else {
-        render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`")?;
         // An agent that answers omits its own node only after the node's removal.
         if nodes.is_empty() && has_peers(data_dir).map_err(|error| failure(&error))? {
             return Err(Failure::failed("its agent is not running"));
         }
-        return Ok(());
+        return Ok(ConfirmedVolumes::default());
     };
-    if nodes.iter().all(|node| node.me || node.state() == Some(MemberState::Left)) {
-        leave::list_kept_data(&client, me)?;
-        return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
-    }
-    leave::leave(&client, data_dir, me, &nodes, args)
+
+    let records = public_zone::list_server_records(&client);
+    let elsewhere = if nodes.iter().all(|node| node.me || node.state() == Some(MemberState::Left)) {
+        render::print_line(&format!("{} is the last node, so its cluster ends", me.name))?;
+        ConfirmedVolumes::default()
+    } else {
+        leave::leave(&client, data_dir, me, &nodes, args)?
+    };
+    public_zone::advise_deletion(records, &me.id);
+    Ok(elsewhere)
 }
 
 /// Asks the agent for all nodes, and waits for one that is slow or restarts. Returns `None` if no agent runs.

@@ -161,6 +161,7 @@ impl Restore<'_> {
         self.plan_data(&map, &mut plan)?;
         self.plan_settings(&map, &mut plan);
         if *self.scope == Scope::All {
+            self.plan_public_names(&mut plan);
             self.plan_access(&mut plan);
         }
         for stack in &mut plan.stacks {
@@ -248,6 +249,25 @@ impl Restore<'_> {
                     let replica = ReplicaKey { service: service.clone(), slot: Slot::Number(*slot) };
                     plan.settings.push(Setting::HostName(replica, *host_name));
                 }
+            }
+        }
+    }
+
+    fn plan_public_names(self, plan: &mut RestorePlan) {
+        for Encoded(saved) in &self.saved.public_names {
+            let name = &saved.name;
+            let present = self.view.public_zones().find(|zone| zone.hook.is_some() == saved.hook.is_some());
+            let note = match (present, &saved.hook) {
+                (Some(present), _) if present.name == *name => continue,
+                (Some(present), _) => {
+                    format!("public name {name} is left out, because the cluster has {}", present.name)
+                }
+                (None, Some(hook)) => format!("public name {name} follows these hosts once they have its hook {hook}"),
+                (None, None) => format!("public name {name} needs the DNS records that `dunlin address ls` shows"),
+            };
+            plan.notes.push(note);
+            if present.is_none() {
+                plan.settings.push(Setting::PublicName(saved.clone()));
             }
         }
     }

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
-    AccessSettings, AllocId, Home, RolloutPolicy, Service, ServiceName, StackName, User, VolumeName,
+    AccessSettings, AllocId, Home, PublicZone, RolloutPolicy, Service, ServiceName, StackName, User, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,9 @@ pub struct ClusterState {
     /// The users, with the hashes of their tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<Encoded<User>>,
+    /// The delegated zone, and the name with a hook.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_names: Vec<Encoded<PublicZone>>,
     /// The stored images of the services by reference, each with the hashes of its blobs.
     pub images: BTreeMap<String, Vec<String>>,
 }

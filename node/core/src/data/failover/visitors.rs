@@ -11,13 +11,13 @@ use crate::view::View;
 
 /// True if a takeover of a group must wait for another entry, and the cluster has none.
 pub(super) fn is_on_only_entry(view: &View, group: &DataGroup) -> bool {
-    view.sites().entries().len() == 1 && needs_other_entry(view, group)
+    view.sites().candidates().keys().all(|node| *node == group.home) && needs_other_entry(view, group)
 }
 
 /// True if a takeover of a group must wait for another entry, and each is down or selected by `is_gone`.
 pub(crate) fn lacks_live_entry(view: &View, group: &DataGroup, is_gone: impl Fn(NodeId) -> bool) -> bool {
     let is_left = |node: NodeId| node != group.home && (node == view.me() || view.is_up(node)) && !is_gone(node);
-    !view.sites().entries().keys().copied().any(is_left) && needs_other_entry(view, group)
+    !view.sites().candidates().keys().copied().any(is_left) && needs_other_entry(view, group)
 }
 
 /// True if a group is on an entry and belongs to a public application. A volume's own level `failover` overrides that,

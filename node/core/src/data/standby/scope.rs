@@ -11,7 +11,7 @@ use core::net::IpAddr;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DriverKind, NodeHeader, Protection, ProtectionLevel, VolumeName};
+use dunlin_gossip::model::{DriverKind, NodeHeader, Protection, ProtectionLevel, VolumeName, is_public};
 
 use crate::exposure::is_private;
 use crate::text::quoted;
@@ -24,7 +24,8 @@ pub(crate) type Protections = BTreeMap<Option<VolumeName>, Protection>;
 /// The nodes to which operators let the copy of a group go.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Scope {
-    /// Nobody has consented to more than the nodes with a private address. Only an entry may use those of other sites.
+    /// Nobody has consented to more than the home's LAN. Only an entry may use nodes with a private address
+    /// at other sites.
     Lan,
     /// The nodes that an operator has named, without the home. There is at least one.
     Named(Vec<NodeId>),
@@ -57,7 +58,8 @@ impl Scope {
         match self {
             Self::Named(named) => named.contains(&node),
             _ if planted(Bug::StandbyOnlyInLan) => is_private(address),
-            Self::Lan => is_private(address) && (sites.is_entry(home) || !sites.are_apart(home, node)),
+            Self::Lan if sites.is_entry(home) => is_private(address) || may_share_lan(view, home, node),
+            Self::Lan => may_share_lan(view, home, node) && !sites.are_apart(home, node),
             Self::Anywhere => !address.is_loopback(),
         }
     }
@@ -91,10 +93,23 @@ fn first_address(header: &NodeHeader) -> Option<IpAddr> {
     header.addresses.first().map(|address| address.ip())
 }
 
+/// True if the advertised addresses of two nodes allow for one LAN: the second's is private, or in the first's IPv6
+/// prefix. A global IPv6 address of the first must be in the second's prefix.
+fn may_share_lan(view: &View, home: NodeId, node: NodeId) -> bool {
+    let (Some(own), Some(other)) = (header_of(view, home), header_of(view, node)) else { return false };
+    let (Some(own_address), Some(address)) = (first_address(own), first_address(other)) else { return false };
+    let is_elsewhere = own_address.is_ipv6() && is_public(own_address) && !other.shares_ipv6_prefix(own_address);
+    (is_private(address) || own.shares_ipv6_prefix(address)) && !is_elsewhere
+}
+
 /// True if the cluster is not known to be on one LAN. Only then can an operator know what a consent is about.
 pub(crate) fn may_span_sites(view: &View) -> bool {
+    let own = header_of(view, view.me());
+    let is_near = |address: IpAddr| {
+        is_private(address) || address.is_loopback() || own.is_some_and(|own| own.shares_ipv6_prefix(address))
+    };
     let mut addresses = view.nodes().values().filter_map(|known| first_address(known.stated()?));
-    !view.sites().is_empty() || addresses.any(|address| !is_private(address) && !address.is_loopback())
+    !view.sites().is_empty() || !addresses.all(is_near)
 }
 
 /// True if a node is able to be a standby, wherever it is.

@@ -151,7 +151,7 @@ fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[Stri
         if !is_valid_word(label) || value.len() > MAX_TEXT || value.chars().any(char::is_control) {
             return Err(NodeRejection::InvalidLabel { label: label.clone(), value: value.clone() });
         }
-        if let Some(remedy) = dunlin_names::unreadable_label(label, value) {
+        if let Some(remedy) = crate::view::candidates::find_label_remedy(label, value) {
             return Err(NodeRejection::InvalidLabelValue { label: label.clone(), value: value.clone(), remedy });
         }
         orders.labels.insert(label.clone(), value.clone());

@@ -8,7 +8,7 @@ use core::net::IpAddr;
 use dunlin_gossip::model::{FloatingAddress, FloatingStatus};
 
 use super::ProblemRow;
-use super::public_zones::of_zone;
+use super::public_zones::of_public_names;
 use crate::contract::ProblemReason;
 use crate::network::floating::{lost_owner, may_own, statuses};
 use crate::query::SubjectKind;
@@ -19,7 +19,7 @@ use crate::view::View;
 pub(in crate::query) fn of_addresses(view: &View) -> Vec<ProblemRow> {
     let floating = view.addressing().floating.iter();
     let of_floating = floating.filter_map(|(address, options)| of_address(view, *address, options));
-    of_floating.chain(view.public_zones().filter_map(|zone| of_zone(view, zone))).collect()
+    of_floating.chain(of_public_names(view)).collect()
 }
 
 /// The problem of an address. While a node holds it, only a failing hook is one.

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{AgentFault, FaultKind};
 use super::{ProblemRow, suggest_doctor};
 use crate::contract::ProblemReason;
 use crate::engine::Node;
+use crate::public_zone::records::is_about_records;
 use crate::query::SubjectKind;
 use crate::registries::logins;
 use crate::text::{listed, node_name};
@@ -112,6 +113,7 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         |reason, kind, what: &str| ProblemRow::new(reason, kind, subject.clone(), format!("{what}: {detail}"));
     let row = match *kind {
         FaultKind::DUPLICATE_NODE | FaultKind::LOGIN_REJECTED | FaultKind::REPLICA_UNREACHABLE => return None,
+        kind if is_about_records(kind) => return None,
         FaultKind::SUBNET_BLOCKED if has_unblocked_subnet(view, id) => return None,
         FaultKind::SUBNET_BLOCKED => {
             of_node(&ProblemReason::AgentFault, &format!("cannot use {subject}, and finds no other subnet"))

@@ -202,7 +202,7 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
         let caused_by = match why {
             Unarmed::StandbyDown(_) => find_cause(node, group.standby),
             Unarmed::VotersDown => find_cause(node, voters.iter().copied()),
-            Unarmed::EntriesDown => find_cause(node, view.sites().entries().keys().copied()),
+            Unarmed::EntriesDown => find_cause(node, view.sites().candidates().keys().copied()),
             _ => None,
         };
         (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(&first.0), caused_by)

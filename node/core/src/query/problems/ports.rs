@@ -83,8 +83,16 @@ fn list_inherited_ports(view: &View) -> Vec<ProblemRow> {
     rows
 }
 
-/// Says whom the hosts without a replica refuse at a cluster port, and how to admit them.
+/// Says whom some hosts refuse at a port, and how to admit them.
 fn describe_restriction(view: &View, port: &ServicePort<'_>) -> Option<String> {
+    if let Some(node) = port.hosts.keys().find(|node| port.is_private_only(**node)) {
+        let name = node_name(view, *node);
+        return Some(format!(
+            "{name} refuses the internet at its ports, because no deploy has put a replica there; \
+             the constraint node.hostname=={name} opens them"
+        ));
+    }
+
     let number = port.cluster_port()?;
     let mut others = live_headers(view).map(|(node, _)| node).filter(|node| !port.hosts.contains_key(node));
     if let Some(node) = port.find_filtering_host() {

@@ -394,3 +394,22 @@ fn users_return_to_a_new_cluster_but_not_to_one_that_has_removed_them() {
     edit(&mut new, 0, BackupEdit::RestoreSetting(settings[1].clone()));
     assert!(plan(&new, saved, summary).access.is_empty(), "a second restore adds no user");
 }
+
+#[test]
+fn restore_brings_the_public_names_back_and_replaces_none() {
+    let add = |cluster: &mut Cluster, zone: &str, hook: Option<&str>| {
+        written(&send(cluster, 0, Request::AddPublicZone { zone: zone.into(), hook: hook.map(Into::into) }));
+    };
+    let mut old = with_engines(1);
+    add(&mut old, "in.example.com", None);
+    add(&mut old, "example.com", Some("/hook"));
+
+    let mut new = with_engines(1);
+    add(&mut new, "example.org", Some("/hook"));
+    let plan = plan(&new, &ClusterState::capture(node(&old, 0)), &summary(1));
+    for setting in plan.settings {
+        edit(&mut new, 0, BackupEdit::RestoreSetting(setting));
+    }
+    let names: Vec<&str> = node(&new, 0).view().public_zones().map(|zone| zone.name.as_str()).collect();
+    assert_eq!(names, ["in.example.com", "example.org"]);
+}

@@ -89,7 +89,7 @@ fn deploy_notes(view: &View) -> Vec<String> {
 
 #[test]
 fn hosts_outside_a_lan_get_a_standby_only_after_consent() {
-    for addresses in [RENTED, TAILSCALE] {
+    for addresses in [RENTED, TAILSCALE, ["2001:db8:1::1", "2001:db8:2::2", "2001:db8:3::3"]] {
         let mut cluster = start_with_data(&addresses);
         protect_as_released(&mut cluster);
         assert_eq!(group_of(&cluster).state, CopyState::Missing(ASKS.into()));
@@ -216,4 +216,12 @@ fn consent_of_the_cluster_covers_a_volume_unless_that_names_nodes() {
     assert_eq!(Scope::of(&protections, data.iter(), |node| *node != id(0)), Scope::Lan);
     let text = ask_for_consent(&protections, data.iter());
     assert!(text.ends_with("`dunlin volume protect failover data --on NODE,NODE`"), "{text}");
+}
+
+#[test]
+fn lan_with_global_ipv6_addresses_gets_a_standby_and_gives_no_consent() {
+    let mut cluster = start_with_data(&["2001:db8::1", "2001:db8::2", "2001:db8::3"]);
+    assert_eq!(protect(&mut cluster), [""; 0]);
+    assert!(group_of(&cluster).standby.is_some());
+    assert!(!view_of(&cluster).copies.protections[&None].may_leave_site);
 }

@@ -57,6 +57,22 @@ impl Engine {
         }
     }
 
+    /// Stops the containers of a node that was removed, and removes those that have no files of their own.
+    pub(crate) async fn remove_without_own_files(&self) {
+        let (Ok(docker), Ok(containers)) = (self.client(), self.list_created_by(None).await) else { return };
+        for container in containers {
+            if !self.stop(&container).await {
+                continue;
+            }
+            let Ok(found) = call(self.inspect(&docker, &container.id)).await else { continue };
+            if self.has_own_files(&docker, &found).await {
+                tracing::warn!(container = container.id, "keeps a container with its variables, because it has files");
+            } else {
+                self.remove(&container.id).await;
+            }
+        }
+    }
+
     /// Removes the predecessor of `newest` if a replica has too many. The oldest have the files of the longest run.
     async fn limit_set_aside(&self, docker: &Docker, replica: &ReplicaKey, newest: &str) {
         let replica = replica.to_string();

@@ -81,6 +81,7 @@ fn question_over_https_trusts_the_private_ca() {
     proxy.keys = Arc::new(Keys {
         identities: vec![Arc::new(identity)],
         thumbprint: None,
+        token: None,
         cluster: "c1".to_owned(),
         private_ca: Some(authority.chain),
     });

@@ -40,6 +40,7 @@ impl Fixture {
             thumbprint: Some("thumb".to_owned()),
             cluster: "c1".to_owned(),
             private_ca: None,
+            token: Some("token-1".to_owned()),
         });
         let mut fixture =
             Self { supervisor: supervise(&folder), folder, keys, table: Table { entries, trusted: Vec::new() } };
@@ -169,4 +170,19 @@ fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
+}
+
+#[test]
+fn both_ports_give_the_token_without_tls_and_the_tls_port_serves_no_route_so() {
+    let proxy = Fixture::with_options(json!({}));
+    let ports = proxy.supervisor.ports().unwrap();
+    let ask = |port: u16, path: &str| {
+        let mut client = Peer::new(TcpStream::connect(("127.0.0.1", port)).unwrap());
+        client.write(&format!("GET {path} HTTP/1.1\nHost: a.io\n\n"));
+        client.read().unwrap()
+    };
+    for port in [ports.http, ports.https] {
+        assert!(ask(port, dunlin_routes::TOKEN_PATH).ends_with("\n\ntoken-1"));
+    }
+    assert!(ask(ports.https, "/").starts_with("http/1.1 400"));
 }

@@ -272,3 +272,30 @@ fn whole_chain_is_preferred_to_a_longer_lived_incomplete_one() {
     assert_eq!(needs::list_presented(view(&cluster))[NAME].0, needs::own_key(NAME));
     assert!(needs::list_verdicts(view(&cluster), &hosts, now(&cluster)).contains(&ChainVerdict::Trusted));
 }
+
+#[test]
+fn name_inside_the_public_zone_is_not_proved_through_its_parent() {
+    let mut cluster = cluster_opening(1, 1);
+    deploy_and_wait(&mut cluster, site("a.example.com,b.in.example.com"), 1);
+    let purpose =
+        CredentialPurpose::Zone { zone: "example.com".into(), provider: "hook".into(), uses_wildcards: false };
+    let credential = Credential { since: Wall(1), purpose, secret: Sealed { authority: 1, bytes: Vec::new() } };
+    written(&edit(&mut cluster, 0, HttpEdit::SetCredential(credential)));
+    let request = cluster.request(0, Request::AddPublicZone { zone: "in.example.com".to_owned(), hook: None });
+    written(&cluster.reply(request));
+    let methods: Vec<needs::Method> = needs::list(view(&cluster)).into_values().map(|need| need.method).collect();
+    assert_eq!(methods, [needs::Method::Dns("example.com".into()), needs::Method::Http]);
+}
+
+#[test]
+fn loss_is_a_risk_for_a_route_until_it_has_its_certificate() {
+    let list_risks = |cluster: &Cluster| {
+        let mut supposed = ask::Supposed::default();
+        query::RouteRisks::new(cluster.hosts[0].node.as_ref().unwrap(), now(cluster)).add_to(&mut supposed);
+        supposed.applications.into_iter().flat_map(|it| it.risks).map(|risk| risk.why).collect::<Vec<_>>()
+    };
+    let mut cluster = start(1);
+    assert_eq!(list_risks(&cluster), [format!("{NAME} lacks a valid certificate even now")]);
+    assert!(obtain(&mut cluster, 0, NAME));
+    assert_eq!(list_risks(&cluster), [""; 0]);
+}

@@ -1,13 +1,16 @@
 //! Ports that the internet reaches: how listings name them, and the problem when one closes.
 
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::{Actor, Generation};
 use dunlin_gossip::model::{ConstraintOp, Exposure, InterfaceAddress, Taint};
-use dunlin_gossip::wire::{Kind, Record};
+use dunlin_gossip::wire::{Kind, Record, RecordId, Stamp, codec};
 
 use super::*;
 use crate::contract::OrderEdit;
 use crate::engine::Node;
 use crate::query::{self, PortRow};
 use crate::tests::stories::order;
+use crate::view::candidates::IPV4_LABEL;
 
 const CLOSED: &str = "has moved from n1 to n0, which has closed 198.51.100.1:80; set x-dunlin.publish: public or the \
                       constraint node.hostname==n1, or deploy again to accept that";
@@ -284,4 +287,44 @@ fn port_of_an_earlier_release_is_a_problem_until_the_next_deploy() {
 
     written(&cluster.deploy(0, &[("web", web(1))]));
     cluster.until("it is accepted", 5, |f| list_restrictions(f).is_empty());
+}
+
+/// Makes the admission of host `n` later than all deploys so far.
+fn admit_again(cluster: &mut Cluster, n: usize) {
+    let author = Actor { node: id(0), generation: Generation(1) };
+    let entry = codec::encode(&crate::tests::stories::cluster::entry(n));
+    let now = Hlc::from_wall(cluster.wall());
+    let record = Record::write(RecordId::roster(id(n)), Stamp::Fact { author }, now, Some(&entry));
+    for host in 0..3 {
+        cluster.kill_agent(host);
+        let disk = &mut cluster.hosts[host].disk;
+        disk.retain(|_, bytes| Record::read(bytes).expect("own bytes").id() != record.id());
+        disk.insert(record.slot(), record.bytes().to_vec());
+    }
+    (0..3).for_each(|host| cluster.boot(host));
+    learn_sites(cluster);
+}
+
+#[test]
+fn replica_that_has_waited_for_a_host_stays_private_on_an_entry_that_joins_later() {
+    let mut cluster = home_and_cloud();
+    for n in 0..3 {
+        order(&mut cluster, n, OrderEdit::Cordon);
+    }
+    written(&cluster.deploy(0, &[("web", web(1))]));
+    cluster.run(Duration::from_secs(5));
+    admit_again(&mut cluster, 1);
+    allow_only(&mut cluster, 1);
+    wait_for_web_on(&mut cluster, 1);
+    assert!(is_restricted_on(&cluster, 1));
+}
+
+#[test]
+fn stated_address_of_a_home_does_not_make_its_port_public_on_an_entry() {
+    let mut cluster = home_and_cloud();
+    let set = [(IPV4_LABEL.to_owned(), "192.0.2.1".to_owned())].into();
+    order(&mut cluster, 0, OrderEdit::Label { set, remove: Vec::new() });
+    start_and_move(&mut cluster, web(1), 0, 1);
+    assert!(node(&cluster, 1).view().sites().is_entry(id(0)));
+    assert!(is_restricted_on(&cluster, 1));
 }

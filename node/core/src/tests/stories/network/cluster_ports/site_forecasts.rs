@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use dunlin_gossip::model::{ConstraintOp, Exposure, InterfaceAddress};
+use dunlin_gossip::model::{
+    AgentFault, ConstraintOp, Exposure, FaultKind, InterfaceAddress, NodeHeader, Visit, VisitFault,
+};
 
 use self::Place::{Nat, Rented};
 use super::public::public_web;
@@ -223,4 +225,51 @@ fn delegated_name_does_not_survive_the_loss_of_all_its_name_servers() {
     let servers: Vec<Change> = (0..8).map(|n| Change::Lose(format!("node=n{n}"))).collect();
     let lost = ask::suppose(&view, &[0, 1, 2].map(id), &servers).expect("known nodes");
     assert!(format!("{lost:?}").contains("no node that is left can keep the public name alive"), "{lost:?}");
+}
+
+fn edit_header(view: &mut View, n: usize, edit: impl FnOnce(&mut NodeHeader)) {
+    let mut header = header_of(view, id(n)).expect("a header").clone();
+    edit(&mut header);
+    view.set_header(id(n), Some(Arc::new(header)));
+}
+
+#[test]
+fn public_name_does_not_survive_its_only_entry_with_ipv4() {
+    let mut view = with_public_name(None);
+    for n in [1, 2] {
+        let address = IpAddr::from([0x2001, 0xdb8, u16::from(id(n).0[0]), 0, 0, 0, 0, 1]);
+        edit_header(&mut view, n, |header| {
+            header.service_address = address;
+            header.exposure = Exposure { outside: Some(address), is_reached: true, neighbour: None };
+        });
+    }
+    assert!(list_risks(&view, "node=n0")[0].why.ends_with("visitors with only IPv4 would reach no node"));
+    assert_eq!(list_risks(&view, "node=n2"), []);
+}
+
+#[test]
+fn entries_whose_visits_fail_do_not_replace_a_lost_one() {
+    let mut view = with_public_name(None);
+    for n in [1, 2] {
+        edit_header(&mut view, n, |header| {
+            header.public_addresses.visits.insert(header.service_address, Visit::Failed(80, VisitFault::Closed));
+        });
+    }
+    assert!(list_risks(&view, "node=n0")[0].remedy.starts_with("dunlin problems"));
+}
+
+#[test]
+fn public_name_does_not_survive_the_only_name_server_that_has_its_records() {
+    let mut view = with_public_name(None);
+    let zone = view.delegated_zone().expect("a zone").name.clone();
+    let lacking = crate::public_zone::name_servers(&view, &zone).into_iter().skip(1);
+    let faults = lacking.map(|server| AgentFault {
+        kind: FaultKind::RECORD_MISSING,
+        subject: server.name,
+        detail: String::new(),
+        since: dunlin_gossip::time::Wall(0),
+    });
+    edit_header(&mut view, 0, |header| header.agent_faults = faults.collect());
+    assert!(list_risks(&view, "node=n0")[0].why.ends_with("none of the name servers that are left"));
+    assert_eq!(list_risks(&view, "node=n2"), []);
 }
