@@ -119,14 +119,14 @@ fn after_compromise_old_tokens_fail_and_new_tokens_work() {
     let mut cluster = Cluster::start(3);
     let old = trust(&cluster, 0).expect("t")["authority"].clone();
     let stolen = cluster.nodes[0].json(&["token", "create"]).expect("a token");
+    let key = std::fs::read_to_string(cluster.nodes[2].dir.join("keys/cluster")).expect("its keys");
     let removed = cluster.nodes[0].json(&["node", "rm", "n3", "--compromised"]).expect("removed");
-    assert_eq!(cluster.wait_for_exit(2), Some(1));
+    assert_eq!(cluster.wait_for_exit(2), Some(4));
     let new = wait_for_new_authority(&cluster, &[0, 1], &old);
     assert_eq!(removed["compromised"]["authority"]["to"], new);
-    let key = std::fs::read_to_string(cluster.nodes[2].dir.join("keys/cluster")).expect("its keys");
     let kept = std::fs::read_to_string(cluster.nodes[0].dir.join("keys/cluster")).expect("keys");
     let line = |text: &str| text.lines().find(|line| line.starts_with("ca-key ")).map(str::to_owned);
-    assert!(line(&key).is_some() && line(&key) != line(&kept), "the removed node does not have the new key");
+    assert!(line(&key).is_some() && line(&key) != line(&kept), "the authority has a new key");
 
     // The host is reinstalled. The old token is rejected, and a new one works.
     std::fs::remove_dir_all(&cluster.nodes[2].dir).expect("wiped");

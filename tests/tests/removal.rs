@@ -42,7 +42,7 @@ fn removed_node_cannot_rejoin_and_its_replicas_move() {
     assert_eq!(removed["durable_on"].as_array().map(Vec::len), Some(3), "{removed}");
 
     // The removed node stops its workloads, logs the reason, and exits.
-    assert_eq!(cluster.wait_for_exit(3), Some(1));
+    assert_eq!(cluster.wait_for_exit(3), Some(4));
     let log = cluster.nodes[3].log();
     assert!(log.contains("was removed from the cluster") && log.contains("empty --data-dir"), "{log}");
     until("its workloads to stop", TIMEOUT, || match processes_in(&cluster.nodes[3].dir).as_slice() {
@@ -65,7 +65,7 @@ fn removed_node_cannot_rejoin_and_its_replicas_move() {
         assert!(!dir.join(name).exists(), "{name}");
     }
     cluster.start_agent(3);
-    assert_eq!(cluster.wait_for_exit(3), Some(1));
+    assert_eq!(cluster.wait_for_exit(3), Some(4));
     assert!(cluster.nodes[3].log().contains("was removed from the cluster; to use this host again"));
 
     // No token readmits a copy of the node's keys.
@@ -117,7 +117,7 @@ fn node_removed_while_down_is_rejected_by_restarted_peers() {
         cluster.start_agent(n);
     }
     cluster.start_agent(2);
-    assert_eq!(cluster.wait_for_exit(2), Some(1));
+    assert_eq!(cluster.wait_for_exit(2), Some(4));
     assert!(cluster.nodes[2].log().contains("was removed from the cluster"), "{}", cluster.nodes[2].log());
     assert!(!cluster.nodes[2].dir.join("keys").exists());
     until("its workloads to stop", TIMEOUT, || match processes_in(&cluster.nodes[2].dir).as_slice() {
@@ -141,7 +141,7 @@ fn compromised_removal_lists_admitted_nodes_and_revokes_all_tokens() {
     let admitted: BTreeSet<&str> =
         aftermath["admitted"].as_array().into_iter().flatten().filter_map(|row| row["name"].as_str()).collect();
     assert_eq!(admitted, BTreeSet::from(["n2", "n3"]), "{removed}");
-    assert_eq!(cluster.wait_for_exit(0), Some(1));
+    assert_eq!(cluster.wait_for_exit(0), Some(4));
     assert_eq!(cluster.nodes[1].json(&["token", "ls"]), Ok(Value::Array(Vec::new())));
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use dunlin_core::view::service_key;
+use dunlin_data::old_copy::find_last_change;
 use dunlin_drivers::removal::{list_engine_data, remove_volume};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Fate, Home, MountSource, OldData, Service, VolumeName};
@@ -19,8 +21,9 @@ use crate::uninstall::{UninstallError, block_on, lock, system_error};
 pub(crate) struct Inventory {
     /// The volumes of the whole cluster, and the folders that the node has or had.
     names: BTreeSet<String>,
-    /// Those of the names whose data has moved to its present home with all its writes.
-    moved: BTreeSet<String>,
+    /// Those of the names whose data has moved to its present home with all its writes, and when, in milliseconds since
+    /// 1970.
+    moved: BTreeMap<String, u64>,
     /// True if the records could not be read.
     is_unknown: bool,
 }
@@ -41,29 +44,32 @@ impl Inventory {
         let mut inventory = Self::default();
         // The names of which this node may have writes that no other node has.
         let mut unique = BTreeSet::new();
-        let mut home_changes = BTreeMap::new();
+        let mut homes = BTreeMap::<_, Vec<_>>::new();
         for record in records.iter().filter(|record| record.id().kind == Kind::VOLUME) {
-            let newest = home_changes.entry(&record.id().key[..]).or_insert_with(|| record.hlc());
-            *newest = record.hlc().max(*newest);
+            let name = VolumeName(String::from_utf8_lossy(&record.id().key).into_owned());
+            let home = record.read_as::<Home>();
+            homes.entry(name.clone()).or_default().push((home.as_ref().map(|home| home.since), record.hlc()));
+            if let Some(home) = home {
+                unique.extend((home.node == me).then(|| name.0.clone()));
+                inventory.names.extend((!name.is_folder()).then_some(name.0));
+            }
         }
 
         for record in records {
             let id = record.id();
-            if id.kind == Kind::VOLUME
-                && let Some(home) = record.read_as::<Home>()
-            {
-                let name = VolumeName(String::from_utf8_lossy(&id.key).into_owned());
-                unique.extend((home.node == me).then(|| name.0.clone()));
-                inventory.names.extend((!name.is_folder()).then_some(name.0));
-            } else if id.kind == Kind::OLD_DATA
+            if id.kind == Kind::OLD_DATA
                 && let Some(old) = record.read_as::<OldData>().filter(|old| old.node == me && !old.is_released)
             {
                 let has_lost_nothing = old.fate != Fate::SetAside && !old.is_overruled;
-                for name in old.members.into_keys() {
-                    // A move writes the home before this record. A later home may have begun without the data.
-                    let has_same_home = home_changes.get(name.0.as_bytes()).is_some_and(|at| *at <= record.hlc());
-                    let names = if has_lost_nothing && has_same_home { &mut inventory.moved } else { &mut unique };
-                    names.insert(name.0);
+                for (name, since) in old.members {
+                    // A move keeps the home's stamp. A home with another stamp may have begun without the data.
+                    match homes.get(&name).map(Vec::as_slice) {
+                        Some(&[(stamp, written)]) if has_lost_nothing && stamp == Some(since) => {
+                            // The move has written both records, and either may have been written again since.
+                            inventory.moved.insert(name.0, written.min(record.hlc()).wall().0);
+                        }
+                        _ => drop(unique.insert(name.0)),
+                    }
                 }
             } else if id.kind == Kind::SERVICE
                 && let Some((key, service)) = service_key(&id.key).zip(record.read_as::<Service>())
@@ -75,9 +81,15 @@ impl Inventory {
                 }
             }
         }
-        inventory.names.extend(inventory.moved.union(&unique).cloned());
-        inventory.moved.retain(|name| !unique.contains(name));
+        inventory.names.extend(inventory.moved.keys().chain(&unique).cloned());
+        inventory.moved.retain(|name, _| !unique.contains(name));
         inventory
+    }
+
+    /// True if the data of this name has moved, and nobody has changed its old place since.
+    fn is_old_copy(&self, name: &VolumeName, place: &Path) -> bool {
+        let moved_at = self.moved.get(&name.0).map(|at| UNIX_EPOCH + Duration::from_millis(*at));
+        moved_at.is_some_and(|moved_at| find_last_change(place).is_ok_and(|changed_at| changed_at <= moved_at))
     }
 }
 
@@ -86,7 +98,7 @@ impl Inventory {
 pub struct KeptItem {
     /// The volume's name, or the folder's path.
     pub name: VolumeName,
-    /// True if the data has moved to another node with all its writes.
+    /// True if the data has moved to another node with all its writes, and has not changed here since.
     pub is_old_copy: bool,
     /// True for a volume that Docker Compose has created.
     pub is_from_compose: bool,
@@ -117,18 +129,19 @@ pub fn list(data: &Path) -> Result<KeptData, UninstallError> {
     let engine = block_on(list_engine_data(data, cluster, node)).map_err(system_error(data))?;
 
     let mut kept = KeptData { is_incomplete: inventory.is_unknown, ..KeptData::default() };
-    for name in inventory.names.into_iter().map(VolumeName) {
-        let found = match &engine {
+    for name in inventory.names.iter().cloned().map(VolumeName) {
+        let place = match &engine {
             // An agent without root may be unable to look.
-            _ if name.is_folder() => (!matches!(Path::new(&name.0).try_exists(), Ok(false))).then_some(false),
-            Some(engine) => engine.volumes.contains(&name.0).then(|| engine.from_compose.contains(&name.0)),
+            _ if name.is_folder() => Some(Path::new(&name.0)).filter(|path| !matches!(path.try_exists(), Ok(false))),
+            Some(engine) => engine.volumes.get(&name.0).map(PathBuf::as_path),
             None => {
                 kept.is_incomplete = true;
                 None
             }
         };
-        if let Some(is_from_compose) = found {
-            kept.items.push(KeptItem { is_old_copy: inventory.moved.contains(&name.0), name, is_from_compose });
+        if let Some(place) = place {
+            let is_from_compose = engine.as_ref().is_some_and(|engine| engine.from_compose.contains(&name.0));
+            kept.items.push(KeptItem { is_old_copy: inventory.is_old_copy(&name, place), name, is_from_compose });
         }
     }
     kept.copies = engine.and_then(|engine| engine.copies);
@@ -161,41 +174,42 @@ mod tests {
 
     const OTHER: NodeId = NodeId([2; 16]);
 
-    fn write(id: RecordId, at: u64, value: &[u8]) -> Record {
-        Record::write(id, Stamp::Fact { author: Actor { node: ME, generation: Generation(1) } }, Hlc(at), Some(value))
+    fn write(id: RecordId, value: &[u8]) -> Record {
+        Record::write(id, Stamp::Fact { author: Actor { node: ME, generation: Generation(1) } }, Hlc(5), Some(value))
     }
 
-    fn home(at: u64) -> Record {
-        write(RecordId::volume(&VolumeName("db".to_owned())), at, &codec::encode(&Home::new(Hlc(1), OTHER, None)))
+    fn home(since: u64) -> Record {
+        write(RecordId::volume(&VolumeName("db".to_owned())), &codec::encode(&Home::new(Hlc(since), OTHER, None)))
     }
 
-    /// A record about old data that is written at the time 5.
+    /// A record about old data whose home had the stamp 1.
     fn old_data(id: u64, node: NodeId, fate: Fate, is_overruled: bool) -> Record {
         let members = [(VolumeName("db".to_owned()), Hlc(1))].into();
         let old = OldData { is_overruled, ..OldData::new(node, GroupId(1), members, fate) };
-        write(RecordId::old_data(OldDataId(id)), 5, &codec::encode(&old))
+        write(RecordId::old_data(OldDataId(id)), &codec::encode(&old))
     }
 
     fn has_moved(records: &[Record]) -> bool {
-        Inventory::of_records(records, ME).moved.contains("db")
+        Inventory::of_records(records, ME).moved.contains_key("db")
     }
 
     #[test]
     fn volume_counts_as_moved_only_if_no_record_doubts_its_writes() {
         let left = || old_data(1, ME, Fate::Left, false);
-        assert!(has_moved(&[home(5), left()]));
-        assert!(!has_moved(&[home(5), old_data(1, ME, Fate::Left, true)]));
-        assert!(!has_moved(&[home(5), left(), old_data(2, ME, Fate::SetAside, false)]));
+        assert!(has_moved(&[home(1), left()]));
+        assert!(!has_moved(&[home(1), old_data(1, ME, Fate::Left, true)]));
+        assert!(!has_moved(&[home(1), left(), old_data(2, ME, Fate::SetAside, false)]));
     }
 
     #[test]
-    fn volume_whose_home_has_changed_again_or_is_gone_does_not_count_as_moved() {
-        assert!(!has_moved(&[home(6), old_data(1, ME, Fate::Left, false)]));
+    fn volume_whose_home_has_begun_anew_or_is_gone_does_not_count_as_moved() {
+        assert!(!has_moved(&[home(2), old_data(1, ME, Fate::Left, false)]));
+        assert!(!has_moved(&[home(1), home(2), old_data(1, ME, Fate::Left, false)]));
         assert!(!has_moved(&[old_data(1, ME, Fate::Left, false)]));
     }
 
     #[test]
     fn old_copy_on_another_node_says_nothing_about_this_host() {
-        assert!(!has_moved(&[home(5), old_data(1, OTHER, Fate::Left, false)]));
+        assert!(!has_moved(&[home(1), old_data(1, OTHER, Fate::Left, false)]));
     }
 }

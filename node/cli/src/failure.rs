@@ -15,6 +15,8 @@ pub(crate) enum Kind {
     Usage,
     /// The command timed out.
     TimedOut,
+    /// The agent's node was removed from its cluster, so systemd need not start it again.
+    Removed,
     /// The reader closed standard output, as `head` does. No message is printed.
     OutputClosed,
 }
@@ -109,6 +111,7 @@ impl Failure {
             Kind::Failed | Kind::OutputClosed => 1,
             Kind::Usage => 2,
             Kind::TimedOut => 3,
+            Kind::Removed => 4,
         })
     }
 }

@@ -65,7 +65,10 @@ pub fn remove_note(place: &Path) -> Result<(), CopyError> {
 }
 
 /// The time of the last change of a tree, apart from its note and its mark.
-pub(crate) fn find_last_change(place: &Path) -> Result<SystemTime, CopyError> {
+///
+/// # Errors
+/// It cannot be read.
+pub fn find_last_change(place: &Path) -> Result<SystemTime, CopyError> {
     let mut last = UNIX_EPOCH;
     walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
         if path.as_os_str().is_empty() && entry.metadata.is_dir() {

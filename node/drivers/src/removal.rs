@@ -1,6 +1,6 @@
 //! Removes all workloads of a node whose agent has stopped for good, and lists or removes the volumes that stay.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,8 +90,8 @@ pub async fn delete_workload_files(data: &Path, cluster: ClusterId, node: NodeId
 /// The data in a host's engine.
 #[derive(Debug, Default)]
 pub struct EngineData {
-    /// Its volumes.
-    pub volumes: BTreeSet<String>,
+    /// Its volumes, with their folders.
+    pub volumes: BTreeMap<String, PathBuf>,
     /// The volumes that Docker Compose has created.
     pub from_compose: BTreeSet<String>,
     /// The folder with the copies of other nodes' volumes, if it has any.
@@ -112,7 +112,7 @@ pub async fn list_engine_data(data: &Path, cluster: ClusterId, node: NodeId) -> 
     let from_compose = volumes.iter().filter(|volume| volume.labels.contains_key("com.docker.compose.project"));
     let copies = info.docker_root_dir.map(|root| Path::new(&root).join(ENGINE_STAGING));
     Ok(Some(EngineData {
-        volumes: volumes.iter().map(|volume| volume.name.clone()).collect(),
+        volumes: volumes.iter().map(|volume| (volume.name.clone(), PathBuf::from(&volume.mountpoint))).collect(),
         from_compose: from_compose.map(|volume| volume.name.clone()).collect(),
         copies: copies.filter(|folder| fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())),
     }))

@@ -70,6 +70,7 @@ impl Site {
              nft 'add chain ip internet through {{ type filter hook forward priority 0; }}'
              nft 'add chain ip internet own {{ type filter hook output priority 0; }}'
              nft add rule ip internet own icmp type destination-unreachable drop
+             nft add rule ip internet outward ct original ip daddr 10.0.0.0/24 accept
              nft add rule ip internet outward ip saddr {GATEWAY}/24 oifname != br0 snat to {HOME_ROUTER}
              nft add rule ip internet through iifname br0 oifname br0 accept
              nft add rule ip internet through ct status dnat accept
@@ -80,7 +81,7 @@ impl Site {
             let private = host.address;
             site.switch.sh(&format!(
                 "nft add rule ip internet inward ip daddr {public} dnat to {private}
-                 nft add rule ip internet outward ip saddr {private} ct original ip daddr != 10.0.0.0/24 snat to {public}"
+                 nft add rule ip internet outward ip saddr {private} snat to {public}"
             ));
         }
         if uplinks.iter().any(|uplink| matches!(uplink, Uplink::CloudNetwork | Uplink::PublicAndPrivate)) {

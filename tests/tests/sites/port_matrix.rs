@@ -116,7 +116,9 @@ fn compare_with_docker(test: &str, uplinks: &[Uplink], first: usize, next: usize
     for (way, ..) in WAYS {
         until("the replica to move", 2 * TIMEOUT, || site.hosts[next].container(&format!("shop/{way}.1")));
     }
-    check(&clients[1], "after the move", &(&of_docker[1] | &["public"].into()), &allowed[1]);
+    // A plain port opens only in the subnet of its replica.
+    let required = if uplinks[first] == uplinks[next] { &allowed[1] } else { &["private", "public"].into() };
+    check(&clients[1], "after the move", required, &allowed[1]);
     check(&clients[0], "after the move", &["public"].into(), &allowed[0]);
 }
 

@@ -232,7 +232,7 @@ fn each_fault_of_records_and_ports_is_a_problem_until_it_is_mended() {
     wait_for_problems(&site, "entry-unreachable", &[]);
     wait_for_addresses(&site, "shop.example.com", "open", 3);
 
-    let removal = first.sh("dunlin node rm h3 2>&1");
+    let removal = first.sh("dunlin node drain h3 --wait; dunlin node rm h3 2>&1");
     assert!(removal.contains(&format!("NS     {}.", servers[2])), "{removal}");
     wait_for_problems(&site, "dns-record-stale", &[&servers[2]]);
     replace_records(&site, &first.sh("dunlin address ls"));

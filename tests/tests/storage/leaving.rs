@@ -96,16 +96,17 @@ fn wipe_deletes_only_the_volumes_whose_data_has_moved() {
     );
     let compose = format!(
         "services:
-  db: {{image: busybox, {IDLE}, volumes: ['moved:/data', 'outer:/outer']}}
+  db: {{image: busybox, {IDLE}, volumes: ['moved:/data', 'outer:/outer', 'edited:/edited']}}
   log: {{image: busybox, {IDLE}, volumes: ['only:/data']}}
-volumes: {{moved: , only: , outer: {{external: true}}}}"
+volumes: {{moved: , edited: , only: , outer: {{external: true}}}}"
     );
     home.deploy("shop", &compose);
-    inside(home, "shop/db", "echo one >/data/rows");
+    inside(home, "shop/db", "echo one | tee /data/rows /outer/rows /edited/rows");
     home.sh("dunlin node uncordon h2; dunlin volume move shop_moved h2");
+    home.sh("docker run --rm -v shop_edited:/edited busybox sh -c 'echo two >>/edited/rows'");
 
     let printed = run(home, "/root", &["uninstall", "--yes", "--wipe", "--timeout", "1"]).unwrap();
-    assert_eq!(home.sh("docker volume ls -q | sort | xargs"), "outer shop_only theirs", "{printed}");
+    assert_eq!(home.sh("docker volume ls -q | sort | xargs"), "outer shop_edited shop_only theirs", "{printed}");
     for line in ["deleted volume shop_moved", "kept volume shop_only", "kept an old copy of volume outer"] {
         assert!(printed.contains(line), "{printed}");
     }
@@ -132,7 +133,9 @@ secrets: {{token: {{file: token}}}}"
 
     other.sh("dunlin node rm h1");
     until("the secrets to go", 2 * TIMEOUT, || {
-        let found = removed.sh("grep -rlsa sesame-in-a /var/lib/dunlin /var/lib/docker/containers /var/lib/docker/dunlin*; ls -d /var/lib/dunlin/keys 2>/dev/null; true");
+        let found = removed
+            .sh("grep -rlsa sesame-in-a /var/lib/dunlin /var/lib/docker/containers /var/lib/docker/dunlin* || true
+            ls -d /var/lib/dunlin/keys 2>/dev/null || true");
         if found.is_empty() { Ok(()) } else { Err(found) }
     });
     let printed = run(removed, "/root", &["uninstall", "--yes", "--wipe"]).unwrap();

@@ -256,6 +256,8 @@ mod tests {
         golden.check_query(&separate::JOIN_TOKEN, r#""token-for-copy""#, r#""dunlin1.a""#);
         let nonce = r#"{"outside-address":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1]}"#;
         golden.check_query(&crate::exposure::OUTSIDE_ADDRESS, nonce, r#""192.0.2.2""#);
+        let visit = r#"{"visit":{"address":"192.0.2.2","ports":[80]}}"#;
+        golden.check_query(&crate::public_zone::visits::VISIT, visit, r#"{"Failed":[80,"Closed"]}"#);
         let point = r#"{"node":[1,1,1,1,1,1,1,1,1,1,1,1,1,1,1,1],"group":7,"id":"0f","target":null}"#;
         let restore = format!(r#"{{"point":{point},"roots":["a"]}}"#);
         let check = format!(r#"{{"check-restores":["shop",[{restore}]]}}"#);

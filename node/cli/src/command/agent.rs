@@ -84,6 +84,7 @@ pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
 fn serve(args: &Agent, data_dir: &Path) -> CommandResult {
     let failure = |error| match &error {
         dunlin_agent::AgentError::Setup(setup) => setup_failure(setup),
+        dunlin_agent::AgentError::Removed(_) => Failure::new(Kind::Removed, error.to_string(), ""),
         other => Failure::failed(other.to_string()),
     };
     let mut current = settings(args, data_dir)?;
@@ -99,19 +100,19 @@ fn serve(args: &Agent, data_dir: &Path) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Converts a setup error: exit code 2 if the arguments are wrong, 1 for any other cause.
+/// Converts a setup error: exit code 2 if the arguments are wrong, 4 if the node was removed, 1 for any other cause.
 pub(super) fn setup_failure(error: &SetupError) -> Failure {
     let kind = match error {
         SetupError::NoCluster { .. }
         | SetupError::NoToken { .. }
         | SetupError::Token(_)
         | SetupError::OtherCluster { .. } => Kind::Usage,
+        SetupError::Removed { .. } => Kind::Removed,
         SetupError::Lock(_)
         | SetupError::Keys(_)
         | SetupError::Disk(_)
         | SetupError::Join(_)
         | SetupError::AlreadyMember { .. }
-        | SetupError::Removed { .. }
         | SetupError::Mark { .. }
         | SetupError::KeysMissing { .. }
         | SetupError::StateMissing { .. }

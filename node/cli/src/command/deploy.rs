@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use dunlin_api::{
-    DeployBody, DeployStack, InspectService, ListUnnamedVolumes, LocationRow, WrittenBody, default_timeout_ms,
+    DeployBody, DeployStack, InspectService, ListLocations, ListUnnamedVolumes, LocationRow, WrittenBody,
+    default_timeout_ms,
 };
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
@@ -41,6 +42,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     body.ack = write::ack(&args.durability)?;
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
+    let earlier = client.get(ListLocations { stack: Some(stack.clone()) }).unwrap_or_default();
     let written = client.send(DeployStack, &body, within)?;
     marks.clear(pulled.iter());
     if !args.json {
@@ -59,7 +61,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     } else if waited.is_ok() {
         let placed = locations::fetch_placed(client, &stack, written.hlc);
         locations::print_table(&placed)?;
-        locations::warn_of_unseen_nat(&placed, &written);
+        locations::warn_of_unseen_nat(&placed, &earlier);
         if !args.wait {
             eprintln!("watch it with: dunlin ps {stack}");
         }

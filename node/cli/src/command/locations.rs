@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dunlin_api::{ListLocations, LocationRow, WrittenBody};
+use dunlin_api::{ListLocations, LocationRow};
 use dunlin_gossip::model::is_public;
 
 use crate::client::Client;
@@ -58,10 +58,8 @@ pub(super) fn print_table(rows: &[LocationRow]) -> Result<(), Failure> {
 }
 
 /// Says once, at the first deploy of ports without a public address, that dunlin cannot see a NAT that leads to them.
-pub(super) fn warn_of_unseen_nat(rows: &[LocationRow], written: &WrittenBody) {
-    let is_new = |row: &&LocationRow| {
-        written.revisions.contains_key(&row.service) && written.changed.iter().all(|it| it.service != row.service)
-    };
+pub(super) fn warn_of_unseen_nat(rows: &[LocationRow], earlier: &[LocationRow]) {
+    let is_new = |row: &&LocationRow| earlier.iter().all(|it| it.service != row.service || it.ports.is_empty());
     let has_private_port = |row: &&LocationRow| {
         row.ports.iter().any(|port| {
             let addresses = port.open.iter().flat_map(|open| &open.addresses);

@@ -252,7 +252,11 @@ impl<'a> Visitors<'a> {
             ),
             (Closure::NoFamily(family), _) => (
                 format!("visitors with only {} would reach no node", family.as_str()),
-                format!("add a second server with a public {} address", family.as_str()),
+                if has_failed_visit(self.after.view) {
+                    "dunlin problems # names each port to open".to_string()
+                } else {
+                    format!("add a second server with a public {} address", family.as_str())
+                },
             ),
             (Closure::NotDelegated, _) => (
                 "resolvers would reach none of the name servers that are left".to_string(),

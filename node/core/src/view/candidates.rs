@@ -104,6 +104,9 @@ pub fn find_label_remedy(key: &str, value: &str) -> Option<&'static str> {
     let remedy = match key {
         IPV4_LABEL => "write one public IPv4 address, or `none`",
         IPV6_LABEL => "write one global IPv6 address without brackets, or `none`",
+        _ if key.starts_with("dunlin.public-") => {
+            return Some("the keys are dunlin.public-ipv4 and dunlin.public-ipv6");
+        }
         _ => return dunlin_names::unreadable_label(key, value),
     };
     (value != NO_ADDRESS && parse_label(key, value).is_none()).then_some(remedy)
@@ -121,6 +124,7 @@ mod tests {
         for value in ["", "true", "10.0.0.11", "0.0.0.0", "198.51.100.1:80", "2001:db8::1"] {
             assert!(find_label_remedy(IPV4_LABEL, value).is_some(), "{value}");
         }
+        assert!(find_label_remedy("dunlin.public-ip", "198.51.100.1").is_some());
         assert_eq!(find_label_remedy(IPV6_LABEL, "2001:db8::1"), None);
         assert!(find_label_remedy(IPV6_LABEL, "::ffff:198.51.100.1").is_some());
     }

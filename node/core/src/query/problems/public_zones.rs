@@ -48,7 +48,9 @@ fn of_failed_visit(
     let name = node_name(view, node);
     let label = if address.is_ipv4() { IPV4_LABEL } else { IPV6_LABEL };
     let (cause, advice) = match fault {
-        VisitFault::Closed => ("is closed to other nodes", "open it in the provider's firewall"),
+        VisitFault::Closed => {
+            ("is closed to other nodes", "open it in the provider's firewall, if the address is right")
+        }
         VisitFault::OtherServer => ("leads to another web server", "stop that server"),
         VisitFault::OtherNode => ("leads to another node", "correct the address"),
     };
