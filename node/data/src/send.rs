@@ -7,6 +7,7 @@ mod check;
 mod clones;
 mod content;
 mod cut;
+mod foreign;
 mod gaps;
 mod index;
 mod listing;
@@ -32,6 +33,7 @@ use check::{Check, Pass};
 use cut::FreezeCause;
 pub use cut::{CutOutcome, PATIENCE, Proof};
 use dunlin_gossip::model::Lineage;
+use foreign::ForeignFiles;
 use gaps::Tracker;
 use index::Inode;
 use open_files::OpenFiles;
@@ -71,6 +73,7 @@ pub(crate) enum Omission {
     SecondLook,
     WriteEvents,
     Mappings,
+    Guards,
 }
 
 fn read_clock(clock: libc::clockid_t) -> Duration {
@@ -137,6 +140,7 @@ pub struct Sender {
     /// The last scan of the writers' files, and the time before it.
     open_files: OpenFiles,
     scanned_at: SystemTime,
+    foreign: ForeignFiles,
     /// The files that writers open too briefly for a scan.
     reopened: BTreeSet<Inode>,
     /// True if a rest has overlooked a changed file since the last cut.
@@ -157,6 +161,9 @@ pub struct Sender {
     pub(crate) avoids_gaps: bool,
     #[cfg(test)]
     pub(crate) always_walks: bool,
+    /// Most tests make too many cuts for a scan of all processes in each.
+    #[cfg(test)]
+    pub(crate) ignores_host: bool,
     pub(crate) max_compared: u64,
     pub(crate) renames_from: u64,
     pub(crate) follows_from: Option<u64>,
@@ -215,6 +222,7 @@ impl Sender {
             check: Check::Ended { was_asked: false },
             open_files: OpenFiles::default(),
             scanned_at: SystemTime::UNIX_EPOCH,
+            foreign: ForeignFiles::default(),
             reopened: BTreeSet::new(),
             has_overlooked: false,
             tracker: None,
@@ -230,6 +238,8 @@ impl Sender {
             avoids_gaps: false,
             #[cfg(test)]
             always_walks: false,
+            #[cfg(test)]
+            ignores_host: true,
             max_compared: unseen::MAX_COMPARED,
             renames_from: MIN_RENAMED,
             follows_from: Some(LARGE),
@@ -335,6 +345,7 @@ impl Sender {
             }
         }
         let moment = Instant::now();
+        self.scan_host(moment)?;
         self.scan_open_files()?;
         self.run_round(Pace::Free, false)?;
         if has_head_start {
@@ -391,11 +402,21 @@ impl Sender {
         if let Some(tracker) = &mut self.tracker {
             tracker.collect_events();
         }
+        // A lost event may have reported a mapping of any process, or a write through a name outside the roots.
+        let has_lost_events = self.tracker.as_ref().map(|tracker| tracker.has_lost_events);
+        if has_lost_events == Some(true) {
+            self.scan_host(Instant::now())?;
+        }
+        if has_lost_events != Some(false) {
+            self.sources.iter_mut().for_each(|source| source.hint_linked_files(has_lost_events.is_some()));
+        }
+
         self.scanned_at = SystemTime::now();
         self.open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
         for device in self.sources.iter().flat_map(|source| &source.devices) {
             self.open_files.assume_device(*device);
         }
+        self.add_foreign_files();
         if let Some(tracker) = &mut self.tracker {
             tracker.on_scan(&self.open_files, &mut self.sources);
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::clones::start_writeback;
+use super::foreign;
 use super::index::{Content, Inode, inode_of};
 use super::open_files::Access;
 use super::resume::Waits;
@@ -186,7 +187,9 @@ impl Update<'_, '_> {
 impl Source {
     /// Starts or stops to follow a file, as the ways in which it is open allow.
     fn update_following(&mut self, round: &Round<'_>, path: &Path, file: &Entry, hint: Hint) {
-        let access = round.open_files.access.get(&inode_of(file.identity())).copied();
+        let inode = inode_of(file.identity());
+        let is_guarded = round.open_files.guarded.contains_key(&inode);
+        let access = if is_guarded { Some(Access::Mapped) } else { round.open_files.access.get(&inode).copied() };
         let is_visible = |watch: &FileWatch| match access {
             None | Some(Access::Buffered) => true,
             Some(Access::Direct) => watch.sees_direct_writes(),
@@ -282,6 +285,13 @@ impl Source {
         if is_settled && round.open_files.mapped_read_only.contains(&inode) {
             // After `mprotect`, only a write to a clean page changes the stamp.
             is_settled = start_writeback(file).at(&label)?;
+        }
+
+        if let Some(mappers) = round.open_files.guarded.get(&inode)
+            && !foreign::guard(file, mappers).at(&label)?
+        {
+            round.open_files.has_failed_guard = true;
+            is_settled = false;
         }
 
         let attributes = Attributes::read(file).at(&label)?;

@@ -101,7 +101,9 @@ impl Sender {
         let have_calls_ended = self.catch_up()?;
         let mut outcome = CutOutcome { is_empty: self.is_unchanged(), ..CutOutcome::default() };
         if outcome.is_empty {
-            outcome.moment = Some(began);
+            // Without write events, only the last scan of the host shows that no process has mapped a file.
+            let scanned_at = self.foreign.scanned_at.filter(|_| self.tracker.is_none());
+            outcome.moment = Some(scanned_at.map_or(began, |at| at.min(began)));
         } else {
             self.seek_proof(have_calls_ended, &mut outcome)?;
         }
@@ -136,7 +138,7 @@ impl Sender {
             self.commit(moment)?;
         }
         self.log_cut();
-        self.update_log(moment)?;
+        self.update_log(if outcome.is_empty { began } else { moment })?;
         Ok(CutOutcome { history_error: self.history_error.clone(), ..outcome })
     }
 
@@ -150,10 +152,11 @@ impl Sender {
         for followed in self.sources.iter_mut().flat_map(|source| source.followed.values_mut()) {
             followed.collect();
         }
+        self.renew_foreign_files()?;
         self.scan_open_files()?;
         let has_doubts =
             self.sources.iter().any(Source::has_doubts) || self.tracker.as_ref().is_some_and(|it| !it.is_sure());
-        let have_calls_ended = !has_doubts || wait_for_calls(&self.writers.list_running());
+        let have_calls_ended = !has_doubts || wait_for_calls(&self.list_running());
         if have_calls_ended {
             self.end_doubts();
         }
@@ -195,7 +198,7 @@ impl Sender {
             Some(cause) => return self.freeze(cause, outcome),
             None if have_calls_ended => {
                 self.attempt(&Hold::Nobody, outcome)?;
-                // Write events slow each writer on the host a little, so only busy data gets them.
+                // Data without a running container has no write events until it needs them.
                 if !outcome.is_decided() && self.tracker.is_none() && self.track_writes().is_ok() && self.catch_up()? {
                     self.attempt(&Hold::Nobody, outcome)?;
                 }
@@ -206,7 +209,7 @@ impl Sender {
             }
             None => {}
         }
-        if !outcome.is_decided() && is_overdue {
+        if !outcome.is_decided() && is_overdue && !self.has_busy_guarded_file() {
             self.send_bulk()?;
             self.freeze(FreezeCause::Restless, outcome)?;
         }
@@ -273,6 +276,9 @@ impl Sender {
         let finding = match finding? {
             Finding::Proven(Proof::Standstill) if !has_held => Finding::Stalled,
             Finding::Proven(_) | Finding::Rest(_) if !has_held => Finding::Disturbed,
+            Finding::Proven(Proof::Standstill) | Finding::Rest(_) if self.has_overlooked_foreign_writer()? => {
+                Finding::Disturbed
+            }
             Finding::Rest(rest) if self.has_overlooked_writer(&rest)? => Finding::Disturbed,
             finding => finding,
         };
@@ -293,7 +299,7 @@ impl Sender {
     fn read_in_hold(&mut self, hold: &Hold, deadline: Instant) -> Result<Finding, CopyError> {
         // Many clones that are each quick can together take longer than hashing their files.
         let uses_clones = self.stalls.is_multiple_of(2);
-        if *hold == Hold::FreezeAll || self.writers.list_running().is_empty() {
+        if *hold == Hold::FreezeAll || self.list_running().is_empty() {
             return self.read_at_standstill(deadline, uses_clones);
         }
 

@@ -45,7 +45,7 @@ pub(super) enum Search {
 pub(super) struct Tracker {
     watch: DiskWatch,
     /// True if events may be missing since the last scan of the open files.
-    has_lost_events: bool,
+    pub(super) has_lost_events: bool,
     /// True if a call from before that scan may still change a file without a further event.
     has_doubts: bool,
     /// The files on this host that have write events, and no hints for them yet.
@@ -56,6 +56,8 @@ pub(super) struct Tracker {
     earlier_unseen: BTreeSet<Inode>,
     /// The part of `unseen` that can change without a new stamp too.
     mapped: BTreeSet<Inode>,
+    /// The files that events have made unseen since the last scan of the whole host. Any process may have them mapped.
+    pub(super) unexplained: BTreeSet<Inode>,
 }
 
 impl Tracker {
@@ -68,6 +70,7 @@ impl Tracker {
             unseen: BTreeSet::new(),
             earlier_unseen: BTreeSet::new(),
             mapped: BTreeSet::new(),
+            unexplained: BTreeSet::new(),
         }
     }
 
@@ -94,20 +97,22 @@ impl Tracker {
         self.written.extend(&unseen);
         self.mapped.extend(&unseen);
         self.unseen.extend(&unseen);
+        self.unexplained.extend(&unseen);
         unseen
     }
 
     /// Starts again from a scan of the open files. [`Self::collect_events`] must come right before that scan.
     pub(super) fn on_scan(&mut self, open_files: &OpenFiles, sources: &mut [Source]) {
         let least_unseen = if self.watch.sees_direct_writes() { Access::Mapped } else { Access::Direct };
-        self.earlier_unseen = std::mem::replace(&mut self.unseen, open_files.list_from(least_unseen));
+        self.earlier_unseen =
+            std::mem::replace(&mut self.unseen, &open_files.list_from(least_unseen) | &self.unexplained);
         if std::mem::take(&mut self.has_lost_events) {
             // A lost event may belong to a write that is still in progress, or to an `mprotect`.
             self.has_doubts = true;
             self.mapped.extend(&open_files.mapped_read_only);
         }
 
-        let mapped = std::mem::replace(&mut self.mapped, open_files.list_from(Access::Mapped));
+        let mapped = std::mem::replace(&mut self.mapped, &open_files.list_from(Access::Mapped) | &self.unexplained);
         let written = std::mem::take(&mut self.written);
         for source in sources {
             // The cut has no other hint of a write through a mapping that is read-only by now.
@@ -168,6 +173,7 @@ impl Sender {
             let roots = self.wait_for_visited()?;
             let Some(compared) = self.list_compared(&frozen)? else { return Ok(Search::Blind) };
             self.compare_unseen(&compared, &roots)?;
+            self.check_guards()?;
             let unseen = self.collect_hints(&roots);
             frozen.retain(|inode| !unseen.contains(inode));
             if !self.tracker.as_ref().is_some_and(Tracker::is_sure) {

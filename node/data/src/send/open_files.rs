@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::{fs, io};
+
+use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
 use super::index::{Inode, inode_of};
 use crate::tree::Identity;
@@ -19,29 +22,34 @@ pub(super) enum Access {
 }
 
 /// The regular files that processes can write to.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct OpenFiles {
     pub(super) access: BTreeMap<Inode, Access>,
     /// The files with a shared mapping that `mprotect` may make writable.
     pub(super) mapped_read_only: BTreeSet<Inode>,
     /// The processes that have each file mapped for writing.
     pub(super) mappers: BTreeMap<Inode, BTreeSet<u32>>,
+    /// The files that processes outside the containers have mapped, with those processes. Each is read behind a
+    /// [guard](super::foreign), so that its stamp shows any later write.
+    pub(super) guarded: BTreeMap<Inode, BTreeSet<u32>>,
+    /// True if a round has read one of `guarded` although its guard has failed.
+    pub(super) has_failed_guard: bool,
     /// The mappings that only `/proc/PID/maps` has named: the process, the inode's number, and whether it is writable.
     unresolved: BTreeSet<(u32, u64, bool)>,
 }
 
 impl OpenFiles {
-    fn add(&mut self, file: Identity, access: Access) {
-        let known = self.access.entry(inode_of(file)).or_insert(access);
+    pub(super) fn add(&mut self, inode: Inode, access: Access) {
+        let known = self.access.entry(inode).or_insert(access);
         *known = access.max(*known);
     }
 
     fn add_mapping(&mut self, pid: u32, file: Identity, is_writable: bool) {
         if is_writable {
-            self.add(file, Access::Mapped);
+            self.add(inode_of(file), Access::Mapped);
             self.mappers.entry(inode_of(file)).or_default().insert(pid);
         } else {
-            self.add(file, Access::Buffered);
+            self.add(inode_of(file), Access::Buffered);
             self.mapped_read_only.insert(inode_of(file));
         }
     }
@@ -67,32 +75,18 @@ impl OpenFiles {
 pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
     let mut found = OpenFiles::default();
     for pid in pids {
-        for link in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
-            // The mode of the link shows how the file is open.
-            if link.metadata().is_ok_and(|link| link.mode() & libc::S_IWUSR != 0)
-                && let Some(file) = fs::metadata(link.path()).ok().filter(fs::Metadata::is_file)
-            {
-                let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", link.file_name().display()));
-                let access = if info.is_ok_and(|info| is_direct(&info)) { Access::Direct } else { Access::Buffered };
-                found.add((file.dev(), file.ino()), access);
-            }
-        }
-        let maps = match fs::read(format!("/proc/{pid}/maps")) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                return Err(io::Error::other("the agent may not see their open files; it needs CAP_SYS_PTRACE"));
-            }
-            read => read.unwrap_or_default(),
-        };
+        let Some((thread, maps)) = read_maps(*pid)? else { continue };
+        add_descriptors(&mut found, thread);
         for (start, end, identity, is_writable) in maps.split(|byte| *byte == b'\n').filter_map(parse_shared) {
-            let link = format!("/proc/{pid}/map_files/{start:x}-{end:x}");
+            let link = format!("/proc/{thread}/map_files/{start:x}-{end:x}");
             // `mprotect` cannot allow writes to a file that was opened for reading.
             if !is_writable && fs::symlink_metadata(&link).is_ok_and(|link| link.mode() & libc::S_IWUSR == 0) {
                 continue;
             }
-            match fs::metadata(link) {
+            match identify_file(link.as_ref()) {
                 // A file without a name can get one before the next scan.
-                Ok(file) if file.is_file() => found.add_mapping(*pid, (file.dev(), file.ino()), is_writable),
-                Ok(_) => {}
+                Ok(Some(file)) => found.add_mapping(*pid, file, is_writable),
+                Ok(None) => {}
                 // An unprivileged LXC may not follow these links.
                 Err(_) => {
                     found.add_mapping(*pid, identity, is_writable);
@@ -102,6 +96,42 @@ pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
         }
     }
     Ok(found)
+}
+
+/// A live thread of a process, with its list of mappings. Once the first thread has ended, `/proc/PID` shows no files.
+fn read_maps(pid: u32) -> io::Result<Option<(u32, Vec<u8>)>> {
+    let threads = std::iter::once_with(|| fs::read_dir(format!("/proc/{pid}/task"))).flatten().flatten().flatten();
+    let others = threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok()).filter(|thread| *thread != pid);
+    for thread in [pid].into_iter().chain(others) {
+        match fs::read(format!("/proc/{thread}/maps")) {
+            Ok(maps) if !maps.is_empty() => return Ok(Some((thread, maps))),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(io::Error::other("the agent may not see their open files; it needs CAP_SYS_PTRACE"));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(None)
+}
+
+fn add_descriptors(found: &mut OpenFiles, thread: u32) {
+    for link in fs::read_dir(format!("/proc/{thread}/fd")).into_iter().flatten().flatten() {
+        // The mode of the link shows how the file is open.
+        if link.metadata().is_ok_and(|link| link.mode() & libc::S_IWUSR != 0)
+            && let Ok(Some(file)) = identify_file(&link.path())
+        {
+            let info = fs::read_to_string(format!("/proc/{thread}/fdinfo/{}", link.file_name().display()));
+            let access = if info.is_ok_and(|info| is_direct(&info)) { Access::Direct } else { Access::Buffered };
+            found.add(inode_of(file), access);
+        }
+    }
+}
+
+/// The regular file behind a link of `/proc`. This asks no file server, which may hang.
+fn identify_file(link: &Path) -> io::Result<Option<Identity>> {
+    let status = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE | StatxFlags::INO)?;
+    let is_file = u32::from(status.stx_mode) & libc::S_IFMT == libc::S_IFREG;
+    Ok(is_file.then(|| (makedev(status.stx_dev_major, status.stx_dev_minor), status.stx_ino)))
 }
 
 fn is_direct(fdinfo: &str) -> bool {
@@ -118,6 +148,6 @@ fn parse_shared(line: &[u8]) -> Option<(u64, u64, Identity, bool)> {
     let _offset = fields.next()?;
     let (major, minor) = fields.next()?.split_once(':')?;
     let parse_hex = |digits| u64::from_str_radix(digits, 16).ok();
-    let device = rustix::fs::makedev(parse_hex(major)? as u32, parse_hex(minor)? as u32);
+    let device = makedev(parse_hex(major)? as u32, parse_hex(minor)? as u32);
     Some((parse_hex(start)?, parse_hex(end)?, (device, fields.next()?.parse().ok()?), *write == b'w'))
 }

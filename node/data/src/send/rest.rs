@@ -239,7 +239,7 @@ impl Sender {
     pub(super) fn has_overlooked_writer(&mut self, rest: &Rest) -> Result<bool, CopyError> {
         let Some(inspected) = &rest.inspected else { return Ok(false) };
         self.scan_open_files()?;
-        if !wait_for_calls(&self.writers.list_running()) {
+        if !wait_for_calls(&self.list_running()) {
             return Ok(true);
         }
         let roots: Vec<Entry> = self.sources.iter().map(Source::open).collect::<Result<_, _>>()?;

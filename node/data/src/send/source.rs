@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::wire::codec;
@@ -30,6 +31,10 @@ use crate::write_events::wait_for_lock;
 
 /// A long round waits for the locks of its entries once it has visited this many, so that their paths need no memory.
 const MAX_VISITED: usize = 4_096;
+
+/// Without write events, each scan looks at this many files with several names. More are looked at once in a period.
+const MAX_POLLED_LINKS: usize = 1_024;
+const LINK_PERIOD: Duration = Duration::from_secs(30);
 
 /// The names of a file that has several. Only the first is ever written to.
 #[derive(Debug)]
@@ -100,6 +105,8 @@ pub(super) struct Source {
     /// The files with several names, for which the index has not been searched yet.
     newly_linked: BTreeSet<Inode>,
     names: BTreeMap<Identity, Names>,
+    /// When the files in `names` last got hints.
+    links_hinted_at: Instant,
     /// The file of each name in `names`.
     linked: BTreeMap<PathBuf, Identity>,
     /// The further names, and the attributes of folders with their digests, that wait for the end of the cut.
@@ -133,6 +140,7 @@ impl Source {
             suspects: BTreeMap::new(),
             newly_linked: BTreeSet::new(),
             names: BTreeMap::new(),
+            links_hinted_at: Instant::now(),
             linked: BTreeMap::new(),
             unsent_links: BTreeMap::new(),
             unsent_folders: BTreeMap::new(),
@@ -149,6 +157,17 @@ impl Source {
     pub(super) fn add_hint(&mut self, path: PathBuf, hint: Hint) {
         let known = self.hints.entry(path).or_insert(hint);
         *known = hint.max(*known);
+    }
+
+    /// Has the next round compare the stamps of the files with several names. Fanotify misses a write through a name
+    /// outside the roots.
+    pub(super) fn hint_linked_files(&mut self, is_urgent: bool) {
+        if is_urgent || self.names.len() <= MAX_POLLED_LINKS || self.links_hinted_at.elapsed() >= LINK_PERIOD {
+            self.links_hinted_at = Instant::now();
+            for path in self.names.values().map(|names| names.first.clone()).collect::<Vec<_>>() {
+                self.add_hint(path, Hint::Touched);
+            }
+        }
     }
 
     /// True if entries are still to be looked at.

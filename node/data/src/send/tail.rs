@@ -31,7 +31,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 const ATTEMPT: Budget = Budget { pace: Pace::Free, rounds: 8, time: Duration::from_millis(50) };
 /// The receiver hears of a tail that has failed before this many cuts in a row.
 const MAX_LAPSES: u32 = 3;
-/// A group without a tail keeps its write events for this long after its last change.
+/// A group without a container keeps its write events for this long after its last change. Then their probe file closes,
+/// so that the disk can be unmounted.
 const TRACKING: Duration = Duration::from_secs(600);
 
 /// A lasting reason why a group has no tail.
@@ -183,10 +184,11 @@ impl Sender {
 
     /// Makes a cut, and starts a tail from it if that is wanted and possible. The receiver learns why it is not.
     pub(super) fn cut_with_tail(&mut self) -> Result<CutOutcome, CopyError> {
-        if !self.wants_tail && self.changed_at.elapsed() > TRACKING {
+        let needs_events = self.wants_tail || !self.writers.list_running().is_empty();
+        if !needs_events && self.changed_at.elapsed() > TRACKING {
             self.tracker = None;
         }
-        let tracking = if self.wants_tail || self.tracker.is_some() { self.track_writes() } else { Ok(()) };
+        let tracking = if needs_events || self.tracker.is_some() { self.track_writes() } else { Ok(()) };
         let outcome = self.try_cut()?;
         if !outcome.is_empty {
             self.changed_at = Instant::now();
@@ -232,11 +234,12 @@ impl Sender {
             Some(tail) if is_restless || !tail.is_running => tail.lapses.saturating_add(1),
             _ => 0,
         };
+        let has_foreign_writer = !self.list_foreign_writers().is_empty();
         self.tail = Some(Tail {
             is_running: self.tracker.as_ref().is_some_and(Tracker::is_sure),
             is_busy: !cut.is_empty,
             is_behind: self.backlog > 0 || self.sources.iter().any(Source::has_work),
-            has_unseen: !unseen.small.is_empty(),
+            has_unseen: !unseen.small.is_empty() || has_foreign_writer,
             lapses,
             backlog: 0,
             paid_until: earlier.map_or_else(Instant::now, |tail| tail.paid_until),

@@ -31,6 +31,8 @@ struct Process {
     is_restless: bool,
     /// True if the sender is told of another writer, which is never frozen.
     has_bystander: bool,
+    /// True if it runs outside the containers, so that the sender has to find it, and no hold restrains it.
+    is_foreign: bool,
     throttling: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
@@ -62,6 +64,7 @@ impl Process {
             is_frozen: false,
             is_restless: false,
             has_bystander: false,
+            is_foreign: false,
             throttling: None,
         }
     }
@@ -101,11 +104,11 @@ impl Writers for Process {
         if !self.is_frozen && (!self.is_consistent || self.is_restless || self.rng.random_ratio(1, 4)) {
             self.grant_steps()?;
         }
-        Ok(self.group.processes())
+        Ok(if self.is_foreign { vec![NO_PROCESS] } else { self.group.processes() })
     }
 
     fn list_running(&mut self) -> Vec<u32> {
-        let own = if self.is_frozen { Vec::new() } else { self.group.processes() };
+        let own = if self.is_frozen || self.is_foreign { Vec::new() } else { self.group.processes() };
         own.into_iter().chain(self.has_bystander.then_some(NO_PROCESS)).collect()
     }
 
@@ -113,6 +116,7 @@ impl Writers for Process {
         self.grant_steps()?;
         let began = Instant::now();
         match hold {
+            _ if self.is_foreign => return Ok(Some(began)),
             Hold::Nobody => return Ok((!self.is_restless).then_some(began)),
             Hold::Throttle => return self.throttle(limit).map(|()| Some(began)),
             Hold::Freeze(_) | Hold::FreezeAll => self.is_frozen = self.is_consistent,

@@ -8,6 +8,7 @@ mod deletions;
 mod disks;
 mod exact;
 mod file_systems;
+mod foreign;
 mod holds;
 mod limited_hosts;
 mod manifests;

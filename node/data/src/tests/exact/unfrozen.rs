@@ -20,6 +20,8 @@ pub(super) enum Setting {
     Unwatched,
     /// Each rest looks at all entries, as after it has overlooked a writer.
     Walking,
+    /// The writer runs outside the containers.
+    Foreign,
 }
 
 /// Judges all cuts until `count` of them have this proof. Returns the first wrong one, with the count before it.
@@ -33,7 +35,8 @@ fn run_stream(
     begin_anew(hosts);
     let mut process = Process::start(hosts, true, false);
     process.is_restless = setting == Setting::Restless;
-    process.has_bystander = setting == Setting::BesideBystander;
+    process.has_bystander = matches!(setting, Setting::BesideBystander | Setting::Foreign);
+    process.is_foreign = setting == Setting::Foreign;
     process.most_steps = if process.is_restless { [100; 3] } else { [2, 4, 10] };
     let mut steps = process.share_steps();
     let seed = u64::from(process.child.id());
@@ -49,6 +52,7 @@ fn run_stream(
         Setting::BesideBystander => sender.max_compared = 0,
         Setting::Unwatched => sender.drop_watcher(),
         Setting::Walking => sender.always_walks = true,
+        Setting::Foreign => sender.ignores_host = false,
     }
 
     let mut proven = 0;
@@ -69,7 +73,7 @@ fn run_stream(
             wrong => return Err((wrong, proven)),
         }
         let is_typical = match setting {
-            Setting::Plain | Setting::Unwatched | Setting::Walking => true,
+            Setting::Plain | Setting::Unwatched | Setting::Walking | Setting::Foreign => true,
             Setting::Restless => !outcome.throttled_for.is_zero(),
             Setting::BesideBystander => !outcome.frozen_for.is_zero(),
         };
@@ -119,7 +123,7 @@ fn assert_wrong_cut(test: &str, kind: &str, proof: Proof, setting: Setting, omis
 }
 
 fn assert_right_cuts_in_each_setting(test: &str, count: u32) {
-    for setting in [Setting::Plain, Setting::Restless, Setting::BesideBystander] {
+    for setting in [Setting::Plain, Setting::Restless, Setting::BesideBystander, Setting::Foreign] {
         assert_right_cuts(test, &["ext4", "xfs"], Proof::Gap, setting, count);
         assert_right_cuts(test, &["btrfs", "ext4", "xfs"], Proof::Rest, setting, count);
     }
@@ -157,6 +161,22 @@ fn hundred_thousand_cuts_at_rest_are_states_that_existed() {
 fn hundred_thousand_cuts_that_walk_are_states_that_existed() {
     let test = "hundred_thousand_cuts_that_walk_are_states_that_existed";
     assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Walking, 25_000);
+}
+
+#[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_cuts_beside_a_foreign_writer_are_states_that_existed() {
+    let test = "hundred_thousand_cuts_beside_a_foreign_writer_are_states_that_existed";
+    thread::scope(|scope| {
+        scope.spawn(|| assert_right_cuts(test, &["ext4", "xfs"], Proof::Gap, Setting::Foreign, 25_000));
+        assert_right_cuts(test, &["btrfs", "ext4"], Proof::Rest, Setting::Foreign, 25_000);
+    });
+}
+
+#[test]
+#[ignore = "is a control of the long models"]
+fn cut_that_checks_no_guards_is_wrong() {
+    assert_wrong_cut("cut_that_checks_no_guards_is_wrong", "ext4", Proof::Gap, Setting::Foreign, Omission::Guards);
 }
 
 #[test]

@@ -1,0 +1,237 @@
+//! Finds the writers outside the containers, such as programs of the host, and follows their mappings.
+//!
+//! No hold restrains them, and a scan of all processes is too slow for each round. So write events say when a scan is
+//! due. Without write events, each cut that has changes ends with one.
+//!
+//! A file that such a process maps is read behind a *guard*: the sender notes its stamp, waits for the page faults in
+//! progress, and has the kernel write the dirty pages. Each later write then faults, and changes the stamp.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::AsRawFd as _;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use super::Sender;
+use super::index::Inode;
+use super::open_files::{self, Access, OpenFiles};
+use super::rest::Tick;
+use super::writers::wait_for_calls;
+use crate::error::CopyError;
+use crate::tree::Entry;
+
+/// A cut without changes may rely on a scan of this age, and then counts as that old. So idle groups share their scans.
+/// A cut that somebody waits for gets its own.
+const MAX_SCAN_AGE: Duration = Duration::from_secs(5);
+
+/// The most new mappings of other files on the host that wait for a scan.
+const MAX_UNEXPLAINED: usize = 1_024;
+
+static LAST_SCAN: Mutex<Option<Arc<HostScan>>> = Mutex::new(None);
+
+/// The files that each process of the host, other than the agent, can write to.
+struct HostScan {
+    began: Instant,
+    processes: Vec<(u32, OpenFiles)>,
+}
+
+impl HostScan {
+    /// Returns a scan that has begun at `since` or later.
+    fn get(since: Instant) -> io::Result<Arc<Self>> {
+        // A scan that has panicked has stored nothing.
+        let mut last = LAST_SCAN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if let Some(scan) = last.as_ref().filter(|scan| scan.began >= since) {
+            return Ok(Arc::clone(scan));
+        }
+
+        let mut scan = Self { began: Instant::now(), processes: Vec::new() };
+        let pids = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        for pid in pids.filter(|pid| *pid != std::process::id()) {
+            // An unprivileged LXC may not look into some of its own daemons.
+            let files = open_files::find(&[pid]).unwrap_or_default();
+            if !files.access.is_empty() {
+                scan.processes.push((pid, files));
+            }
+        }
+        Ok(Arc::clone(last.insert(Arc::new(scan))))
+    }
+}
+
+/// The files that processes outside the containers could write to at the last scan, whether the copy has them or not.
+#[derive(Default)]
+pub(super) struct ForeignFiles {
+    /// When that scan began.
+    pub(super) scanned_at: Option<Instant>,
+    /// How each file is open, and in which processes. A read-only mapping counts, because `mprotect` can change that.
+    files: BTreeMap<Inode, (Access, BTreeSet<u32>)>,
+}
+
+impl ForeignFiles {
+    fn is_mapped(&self, inode: Inode) -> bool {
+        self.files.get(&inode).is_some_and(|(access, _)| *access == Access::Mapped)
+    }
+}
+
+/// Makes each later write through a mapping change the stamp that `file` has. Returns false if that is not sure.
+pub(super) fn guard(file: &Entry, mappers: &BTreeSet<u32>) -> io::Result<bool> {
+    // A write in the tick of the stamp would leave it alone.
+    if !Tick::now().follows(file) && !Tick::wait_for_next().follows(file) {
+        return Ok(false);
+    }
+    // A fault sets the time before it makes its page writable.
+    if !wait_for_calls(&Vec::from_iter(mappers.iter().copied())) {
+        return Ok(false);
+    }
+
+    // Without the waits, the kernel skips a dirty page that is still being written. The mappers have their own
+    // descriptors, so they still hear of a disk's error.
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    let file = file.open_for_reading()?;
+    // SAFETY: the descriptor is open, and the call takes no pointer.
+    Ok(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0)
+}
+
+impl Sender {
+    /// Replaces the foreign files by those of a scan that has begun at `since` or later. Returns the earlier ones.
+    pub(super) fn scan_host(&mut self, since: Instant) -> Result<ForeignFiles, CopyError> {
+        #[cfg(test)]
+        if self.ignores_host {
+            return Ok(std::mem::replace(
+                &mut self.foreign,
+                ForeignFiles { scanned_at: Some(Instant::now()), files: [].into() },
+            ));
+        }
+        let scan = HostScan::get(since).map_err(CopyError::Writers)?;
+        let own = BTreeSet::from_iter(self.writers.list().map_err(CopyError::Writers)?);
+        let mut foreign = ForeignFiles { scanned_at: Some(scan.began), files: BTreeMap::new() };
+        for (pid, files) in scan.processes.iter().filter(|(pid, _)| !own.contains(pid)) {
+            let mut files = files.clone();
+            for device in self.sources.iter().flat_map(|source| &source.devices) {
+                files.assume_device(*device);
+            }
+            for (inode, access) in files.access {
+                let access = if files.mapped_read_only.contains(&inode) { Access::Mapped } else { access };
+                let known = foreign.files.entry(inode).or_insert_with(|| (access, BTreeSet::new()));
+                known.0 = known.0.max(access);
+                known.1.insert(*pid);
+            }
+        }
+
+        // The last reading of a newly found mapping had no guard.
+        let new = foreign.files.keys().filter(|inode| foreign.is_mapped(**inode) && !self.foreign.is_mapped(**inode));
+        let new: BTreeSet<Inode> = new.copied().collect();
+        for source in &mut self.sources {
+            for (path, _) in source.index.find(&new) {
+                source.read_again(&path);
+            }
+        }
+        let earlier = std::mem::replace(&mut self.foreign, foreign);
+        // The next round needs its guards, even if no scan of the containers comes first.
+        self.add_foreign_files();
+        Ok(earlier)
+    }
+
+    /// Scans the host at the start of a cut, if the last scan no longer tells enough.
+    pub(super) fn renew_foreign_files(&mut self) -> Result<(), CopyError> {
+        let now = Instant::now();
+        let mut oldest = now.checked_sub(MAX_SCAN_AGE).unwrap_or(now);
+        if self.has_unexplained_mapping()? || (self.is_awaited && self.tracker.is_none()) {
+            oldest = Instant::now();
+        } else if self.tracker.is_some() && self.list_foreign_writers().is_empty() {
+            return Ok(());
+        }
+
+        if self.foreign.scanned_at.is_none_or(|at| at < oldest) {
+            self.scan_host(oldest)?;
+            // An older scan may lack the mappings that events have reported.
+            if let Some(tracker) = self.tracker.as_mut().filter(|_| oldest >= now) {
+                tracker.unexplained.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// True if a write event has reported a new mapping of a file of the copy, and no scan has looked for its process.
+    /// Mappings of other files wait, because such a file may still get a name in a root.
+    fn has_unexplained_mapping(&mut self) -> Result<bool, CopyError> {
+        let Some(tracker) = &mut self.tracker else { return Ok(false) };
+        tracker.collect_events();
+        let unexplained = tracker.unexplained.clone();
+        let files = self.sort_unseen(&unexplained)?;
+        Ok(!files.small.is_empty() || !files.large.is_empty() || unexplained.len() > MAX_UNEXPLAINED)
+    }
+
+    /// Those of these files that the copy has.
+    fn list_indexed(&mut self, inodes: &BTreeSet<Inode>) -> BTreeSet<Inode> {
+        self.sources.iter_mut().flat_map(|source| source.index.find(inodes)).map(|(_, inode)| inode).collect()
+    }
+
+    /// Adds the foreign files to the last scan of the containers.
+    pub(super) fn add_foreign_files(&mut self) {
+        let has_reliable_stamps = self.sources.iter().all(|source| source.file_system.has_reliable_stamps());
+        let indexed = self.list_indexed(&self.foreign.files.keys().copied().collect());
+        for (inode, (access, pids)) in &self.foreign.files {
+            match access {
+                Access::Mapped if has_reliable_stamps => {
+                    self.open_files.guarded.insert(*inode, pids.clone());
+                    self.open_files.add(*inode, Access::Buffered);
+                }
+                // Direct I/O on other data of the host says nothing about this group.
+                Access::Direct if !indexed.contains(inode) => self.open_files.add(*inode, Access::Buffered),
+                _ => self.open_files.add(*inode, *access),
+            }
+        }
+    }
+
+    /// The processes outside the containers that had a file of the copy open for writing.
+    pub(super) fn list_foreign_writers(&mut self) -> BTreeSet<u32> {
+        let indexed = self.list_indexed(&self.foreign.files.keys().copied().collect());
+        indexed.iter().flat_map(|inode| &self.foreign.files[inode].1).copied().collect()
+    }
+
+    /// The writers that are not frozen, inside the containers and outside.
+    pub(super) fn list_running(&mut self) -> Vec<u32> {
+        self.writers.list_running().into_iter().chain(self.list_foreign_writers()).collect()
+    }
+
+    /// Has the next round read each guarded file that has changed since it was read. Returns true if there is none.
+    pub(super) fn check_guards(&mut self) -> Result<bool, CopyError> {
+        #[cfg(test)]
+        if self.omission == Some(super::Omission::Guards) {
+            return Ok(true);
+        }
+        let has_failed = std::mem::take(&mut self.open_files.has_failed_guard);
+        let guarded: BTreeSet<Inode> = self.open_files.guarded.keys().copied().collect();
+        let mut have_held = true;
+        for source in &mut self.sources {
+            for (path, _) in source.index.find(&guarded) {
+                if has_failed || !source.has_rested(&source.open()?, &path, Tick::now())? {
+                    source.read_again(&path);
+                    have_held = false;
+                }
+            }
+        }
+        Ok(have_held)
+    }
+
+    /// True if a process outside the containers may have written beside a last round that has used no write events.
+    pub(super) fn has_overlooked_foreign_writer(&mut self) -> Result<bool, CopyError> {
+        if !self.check_guards()? {
+            return Ok(true);
+        }
+        let earlier = self.scan_host(Instant::now())?;
+        let is_new =
+            |(inode, (access, _)): &(&Inode, &(Access, _))| earlier.files.get(inode).is_none_or(|it| it.0 < *access);
+        let new: BTreeSet<Inode> = self.foreign.files.iter().filter(is_new).map(|(inode, _)| *inode).collect();
+        Ok(!self.list_indexed(&new).is_empty())
+    }
+
+    /// True if a process outside the containers keeps writing through a mapping. No freeze would stop that.
+    pub(super) fn has_busy_guarded_file(&mut self) -> bool {
+        let guarded: BTreeSet<Inode> = self.open_files.guarded.keys().copied().collect();
+        self.sources.iter_mut().any(|source| {
+            let paths = source.index.find(&guarded);
+            paths.iter().any(|(path, _)| source.index.get(path).is_some_and(|copied| !copied.is_settled))
+        })
+    }
+}
