@@ -68,7 +68,9 @@ impl Inventory {
                             // The move has written both records, and either may have been written again since.
                             inventory.moved.insert(name.0, written.min(record.hlc()).wall().0);
                         }
-                        _ => drop(unique.insert(name.0)),
+                        _ => {
+                            unique.insert(name.0);
+                        }
                     }
                 }
             } else if id.kind == Kind::SERVICE

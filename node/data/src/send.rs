@@ -141,6 +141,8 @@ pub struct Sender {
     open_files: OpenFiles,
     scanned_at: SystemTime,
     foreign: ForeignFiles,
+    /// When a process outside the containers last wrote while they were frozen.
+    freeze_spoilt_at: Option<Instant>,
     /// The files that writers open too briefly for a scan.
     reopened: BTreeSet<Inode>,
     /// True if a rest has overlooked a changed file since the last cut.
@@ -223,6 +225,7 @@ impl Sender {
             open_files: OpenFiles::default(),
             scanned_at: SystemTime::UNIX_EPOCH,
             foreign: ForeignFiles::default(),
+            freeze_spoilt_at: None,
             reopened: BTreeSet::new(),
             has_overlooked: false,
             tracker: None,
@@ -351,10 +354,11 @@ impl Sender {
         if has_head_start {
             self.read_done()?;
         }
+        let have_guards_held = self.check_guards()?;
         let mut outlines = Vec::new();
         for (source, before) in self.sources.iter().zip(before) {
             let after = summarize(source)?;
-            if after.stamps() != before.stamps() {
+            if after.stamps() != before.stamps() || !have_guards_held {
                 return Err(CopyError::Changed(source.path.clone()));
             }
             outlines.push((source.path.clone(), after.outline()));
@@ -399,16 +403,15 @@ impl Sender {
     }
 
     fn scan_open_files(&mut self) -> Result<(), CopyError> {
-        if let Some(tracker) = &mut self.tracker {
-            tracker.collect_events();
-        }
-        // A lost event may have reported a mapping of any process, or a write through a name outside the roots.
-        let has_lost_events = self.tracker.as_ref().map(|tracker| tracker.has_lost_events);
-        if has_lost_events == Some(true) {
-            self.scan_host(Instant::now())?;
-        }
-        if has_lost_events != Some(false) {
-            self.sources.iter_mut().for_each(|source| source.hint_linked_files(has_lost_events.is_some()));
+        match &mut self.tracker {
+            Some(tracker) => {
+                tracker.collect_events();
+                // A lost event may have reported a write through a name outside the roots.
+                if tracker.has_lost_events {
+                    self.sources.iter_mut().for_each(|source| source.hint_linked_files(true));
+                }
+            }
+            None => self.sources.iter_mut().for_each(|source| source.hint_linked_files(false)),
         }
 
         self.scanned_at = SystemTime::now();

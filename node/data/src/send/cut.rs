@@ -154,6 +154,7 @@ impl Sender {
         }
         self.renew_foreign_files()?;
         self.scan_open_files()?;
+        self.scan_after_lost_events()?;
         let has_doubts =
             self.sources.iter().any(Source::has_doubts) || self.tracker.as_ref().is_some_and(|it| !it.is_sure());
         let have_calls_ended = !has_doubts || wait_for_calls(&self.list_running());
@@ -209,7 +210,7 @@ impl Sender {
             }
             None => {}
         }
-        if !outcome.is_decided() && is_overdue && !self.has_busy_guarded_file() {
+        if !outcome.is_decided() && is_overdue && !self.is_freeze_futile() {
             self.send_bulk()?;
             self.freeze(FreezeCause::Restless, outcome)?;
         }
@@ -261,7 +262,9 @@ impl Sender {
         let began = self.writers.hold(hold, limit).map_err(CopyError::Writers)?;
         let moment = Instant::now();
         let finding = match (began, hold) {
-            (Some(began), _) => self.read_in_hold(hold, began + limit),
+            (Some(began), _) => {
+                self.read_in_hold(hold, began + limit).and_then(|found| self.check_foreign(hold, found))
+            }
             (None, Hold::Nobody | Hold::Throttle) => Ok(Finding::Disturbed),
             (None, Hold::Freeze(_) | Hold::FreezeAll) => Ok(Finding::Stalled),
         };
@@ -294,6 +297,19 @@ impl Sender {
         };
         outcome.moment = outcome.proof.map(|_| moment);
         self.channel.flush()
+    }
+
+    /// Rejects a standstill or a rest beside which a known process outside the containers has written.
+    fn check_foreign(&mut self, hold: &Hold, finding: Finding) -> Result<Finding, CopyError> {
+        let has_rested = match finding {
+            Finding::Proven(Proof::Standstill) => self.have_foreign_files_rested()?,
+            Finding::Rest(_) => self.check_guards()?,
+            Finding::Proven(_) | Finding::Disturbed | Finding::Stalled => true,
+        };
+        if !has_rested && *hold == Hold::FreezeAll {
+            self.freeze_spoilt_at = Some(Instant::now());
+        }
+        Ok(if has_rested { finding } else { Finding::Disturbed })
     }
 
     fn read_in_hold(&mut self, hold: &Hold, deadline: Instant) -> Result<Finding, CopyError> {

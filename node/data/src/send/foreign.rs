@@ -8,30 +8,38 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd as _;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use super::Sender;
 use super::index::Inode;
 use super::open_files::{self, Access, OpenFiles};
 use super::rest::Tick;
 use super::writers::wait_for_calls;
+use super::{Sender, read_clock};
 use crate::error::CopyError;
 use crate::tree::Entry;
 
 /// A cut without changes may rely on a scan of this age, and then counts as that old. So idle groups share their scans.
-/// A cut that somebody waits for gets its own.
 const MAX_SCAN_AGE: Duration = Duration::from_secs(5);
 
 /// The most new mappings of other files on the host that wait for a scan.
 const MAX_UNEXPLAINED: usize = 1_024;
+
+/// After a scan, the next one waits for this multiple of its processor time. The requests of that pause share a scan.
+const PAUSE_FACTOR: u32 = if cfg!(test) { 0 } else { 9 };
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+
+/// After a foreign writer has spoilt a freeze, restless writers get no other for this long.
+const FREEZE_RESPITE: Duration = Duration::from_mins(1);
 
 static LAST_SCAN: Mutex<Option<Arc<HostScan>>> = Mutex::new(None);
 
 /// The files that each process of the host, other than the agent, can write to.
 struct HostScan {
     began: Instant,
+    next_at: Instant,
     processes: Vec<(u32, OpenFiles)>,
 }
 
@@ -44,23 +52,32 @@ impl HostScan {
             return Ok(Arc::clone(scan));
         }
 
-        let mut scan = Self { began: Instant::now(), processes: Vec::new() };
+        if let Some(scan) = last.as_ref() {
+            std::thread::sleep(scan.next_at.saturating_duration_since(Instant::now()));
+        }
+
+        let began = Instant::now();
+        let cpu_time_before = read_clock(libc::CLOCK_THREAD_CPUTIME_ID);
+        let mut processes = Vec::new();
         let pids = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         for pid in pids.filter(|pid| *pid != std::process::id()) {
             // An unprivileged LXC may not look into some of its own daemons.
             let files = open_files::find(&[pid]).unwrap_or_default();
             if !files.access.is_empty() {
-                scan.processes.push((pid, files));
+                processes.push((pid, files));
             }
         }
-        Ok(Arc::clone(last.insert(Arc::new(scan))))
+
+        let cpu_time = read_clock(libc::CLOCK_THREAD_CPUTIME_ID).saturating_sub(cpu_time_before);
+        let next_at = Instant::now() + (PAUSE_FACTOR * cpu_time).min(MAX_PAUSE);
+        Ok(Arc::clone(last.insert(Arc::new(Self { began, next_at, processes }))))
     }
 }
 
 /// The files that processes outside the containers could write to at the last scan, whether the copy has them or not.
 #[derive(Default)]
 pub(super) struct ForeignFiles {
-    /// When that scan began.
+    /// When the last scan of the host began.
     pub(super) scanned_at: Option<Instant>,
     /// How each file is open, and in which processes. A read-only mapping counts, because `mprotect` can change that.
     files: BTreeMap<Inode, (Access, BTreeSet<u32>)>,
@@ -104,7 +121,9 @@ impl Sender {
         let scan = HostScan::get(since).map_err(CopyError::Writers)?;
         let own = BTreeSet::from_iter(self.writers.list().map_err(CopyError::Writers)?);
         let mut foreign = ForeignFiles { scanned_at: Some(scan.began), files: BTreeMap::new() };
-        for (pid, files) in scan.processes.iter().filter(|(pid, _)| !own.contains(pid)) {
+        // A process that has exited since the scan writes no more, and may have been a container's.
+        let is_foreign = |pid: &u32| !own.contains(pid) && Path::new(&format!("/proc/{pid}")).exists();
+        for (pid, files) in scan.processes.iter().filter(|(pid, _)| is_foreign(pid)) {
             let mut files = files.clone();
             for device in self.sources.iter().flat_map(|source| &source.devices) {
                 files.assume_device(*device);
@@ -135,6 +154,7 @@ impl Sender {
     pub(super) fn renew_foreign_files(&mut self) -> Result<(), CopyError> {
         let now = Instant::now();
         let mut oldest = now.checked_sub(MAX_SCAN_AGE).unwrap_or(now);
+        // An earlier scan would date a cut without write events before the request that somebody waits for.
         if self.has_unexplained_mapping()? || (self.is_awaited && self.tracker.is_none()) {
             oldest = Instant::now();
         } else if self.tracker.is_some() && self.list_foreign_writers().is_empty() {
@@ -151,6 +171,18 @@ impl Sender {
         Ok(())
     }
 
+    /// Scans the host and the containers again if their last scan has followed lost events.
+    pub(super) fn scan_after_lost_events(&mut self) -> Result<(), CopyError> {
+        if self.tracker.as_ref().is_some_and(|tracker| tracker.needs_host_scan) {
+            self.scan_host(Instant::now())?;
+            if let Some(tracker) = &mut self.tracker {
+                tracker.needs_host_scan = false;
+            }
+            self.scan_open_files()?;
+        }
+        Ok(())
+    }
+
     /// True if a write event has reported a new mapping of a file of the copy, and no scan has looked for its process.
     /// Mappings of other files wait, because such a file may still get a name in a root.
     fn has_unexplained_mapping(&mut self) -> Result<bool, CopyError> {
@@ -161,18 +193,28 @@ impl Sender {
         Ok(!files.small.is_empty() || !files.large.is_empty() || unexplained.len() > MAX_UNEXPLAINED)
     }
 
-    /// Those of these files that the copy has.
+    /// Selects the files that the copy has.
     fn list_indexed(&mut self, inodes: &BTreeSet<Inode>) -> BTreeSet<Inode> {
         self.sources.iter_mut().flat_map(|source| source.index.find(inodes)).map(|(_, inode)| inode).collect()
     }
 
     /// Adds the foreign files to the last scan of the containers.
     pub(super) fn add_foreign_files(&mut self) {
-        let has_reliable_stamps = self.sources.iter().all(|source| source.file_system.has_reliable_stamps());
-        let indexed = self.list_indexed(&self.foreign.files.keys().copied().collect());
+        let inodes: BTreeSet<Inode> = self.foreign.files.keys().copied().collect();
+        let mut indexed = BTreeSet::new();
+        let mut unguardable = BTreeSet::new();
+        for source in &mut self.sources {
+            for (path, inode) in source.index.find(&inodes) {
+                indexed.insert(inode);
+                if !source.file_system.has_reliable_stamps() || source.is_sqlite_index(&path) {
+                    unguardable.insert(inode);
+                }
+            }
+        }
+
         for (inode, (access, pids)) in &self.foreign.files {
             match access {
-                Access::Mapped if has_reliable_stamps => {
+                Access::Mapped if !unguardable.contains(inode) => {
                     self.open_files.guarded.insert(*inode, pids.clone());
                     self.open_files.add(*inode, Access::Buffered);
                 }
@@ -214,11 +256,25 @@ impl Sender {
         Ok(have_held)
     }
 
-    /// True if a process outside the containers may have written beside a last round that has used no write events.
-    pub(super) fn has_overlooked_foreign_writer(&mut self) -> Result<bool, CopyError> {
-        if !self.check_guards()? {
-            return Ok(true);
+    /// True if no known process outside the containers has written since the last round has read its files. The
+    /// containers must still be held, because they may write to the same files.
+    pub(super) fn have_foreign_files_rested(&mut self) -> Result<bool, CopyError> {
+        let mut have_rested = self.check_guards()?;
+        let inodes: BTreeSet<Inode> = self.foreign.files.keys().copied().collect();
+        for source in &mut self.sources {
+            for (path, inode) in source.index.find(&inodes) {
+                let is_checked = self.open_files.guarded.contains_key(&inode) || source.is_sqlite_index(&path);
+                if !is_checked && !source.has_rested(&source.open()?, &path, Tick::now())? {
+                    source.read_again(&path);
+                    have_rested = false;
+                }
+            }
         }
+        Ok(have_rested)
+    }
+
+    /// True if a new scan finds a process outside the containers that the last round has not known of.
+    pub(super) fn has_overlooked_foreign_writer(&mut self) -> Result<bool, CopyError> {
         let earlier = self.scan_host(Instant::now())?;
         let is_new =
             |(inode, (access, _)): &(&Inode, &(Access, _))| earlier.files.get(inode).is_none_or(|it| it.0 < *access);
@@ -226,12 +282,8 @@ impl Sender {
         Ok(!self.list_indexed(&new).is_empty())
     }
 
-    /// True if a process outside the containers keeps writing through a mapping. No freeze would stop that.
-    pub(super) fn has_busy_guarded_file(&mut self) -> bool {
-        let guarded: BTreeSet<Inode> = self.open_files.guarded.keys().copied().collect();
-        self.sources.iter_mut().any(|source| {
-            let paths = source.index.find(&guarded);
-            paths.iter().any(|(path, _)| source.index.get(path).is_some_and(|copied| !copied.is_settled))
-        })
+    /// True if a process outside the containers has lately written during a freeze, so that another would be in vain.
+    pub(super) fn is_freeze_futile(&self) -> bool {
+        self.freeze_spoilt_at.is_some_and(|at| at.elapsed() < FREEZE_RESPITE)
     }
 }

@@ -46,7 +46,9 @@ pub(super) struct Tracker {
     watch: DiskWatch,
     /// True if events may be missing since the last scan of the open files.
     pub(super) has_lost_events: bool,
-    /// True if a call from before that scan may still change a file without a further event.
+    /// True if events have been lost since the last scan of the whole host. One may have reported any process's mapping.
+    pub(super) needs_host_scan: bool,
+    /// True if a call from before the last scan of the open files may still change a file without a further event.
     has_doubts: bool,
     /// The files on this host that have write events, and no hints for them yet.
     written: BTreeSet<Inode>,
@@ -71,12 +73,18 @@ impl Tracker {
             earlier_unseen: BTreeSet::new(),
             mapped: BTreeSet::new(),
             unexplained: BTreeSet::new(),
+            needs_host_scan: false,
         }
     }
 
     /// True if each file that changes has an event, or is known to be unseen.
     pub(super) const fn is_sure(&self) -> bool {
-        !self.has_lost_events && !self.has_doubts
+        !self.has_lost_events && !self.has_doubts && !self.needs_host_scan
+    }
+
+    /// False if the write events have to prove themselves again, which writes to the disks.
+    pub(super) fn is_proven(&self) -> bool {
+        self.watch.is_proven()
     }
 
     pub(super) const fn end_doubts(&mut self) {
@@ -109,6 +117,7 @@ impl Tracker {
         if std::mem::take(&mut self.has_lost_events) {
             // A lost event may belong to a write that is still in progress, or to an `mprotect`.
             self.has_doubts = true;
+            self.needs_host_scan = true;
             self.mapped.extend(&open_files.mapped_read_only);
         }
 

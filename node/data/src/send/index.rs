@@ -286,14 +286,14 @@ impl Index {
         for (path, inode) in self.search(&unknown.collect()) {
             found.entry(inode).or_default().insert(path);
         }
-        self.inodes = Some(all);
 
         let mut entries = Vec::new();
-        for inode in inodes {
+        for inode in inodes.iter().filter(|inode| all.may_contain(**inode)) {
             let paths = found.entry(*inode).or_default();
             paths.retain(|path| self.get(path).is_some_and(|copied| copied.inode == *inode));
             entries.extend(paths.iter().map(|path| (path.clone(), *inode)));
         }
+        self.inodes = Some(all);
         if found.len() <= MAX_FOUND {
             self.found = found;
         }

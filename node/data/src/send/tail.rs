@@ -31,8 +31,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 const ATTEMPT: Budget = Budget { pace: Pace::Free, rounds: 8, time: Duration::from_millis(50) };
 /// The receiver hears of a tail that has failed before this many cuts in a row.
 const MAX_LAPSES: u32 = 3;
-/// A group without a container keeps its write events for this long after its last change. Then their probe file closes,
-/// so that the disk can be unmounted.
+/// A group without a tail counts as idle after this time without a change. It then gives up its write events if it has
+/// no container, so that the disk can be unmounted, or if some are lost.
 const TRACKING: Duration = Duration::from_secs(600);
 
 /// A lasting reason why a group has no tail.
@@ -184,10 +184,13 @@ impl Sender {
 
     /// Makes a cut, and starts a tail from it if that is wanted and possible. The receiver learns why it is not.
     pub(super) fn cut_with_tail(&mut self) -> Result<CutOutcome, CopyError> {
-        let needs_events = self.wants_tail || !self.writers.list_running().is_empty();
-        if !needs_events && self.changed_at.elapsed() > TRACKING {
-            self.tracker = None;
+        let is_running = !self.writers.list_running().is_empty();
+        let is_idle = self.changed_at.elapsed() > TRACKING;
+        if !self.wants_tail && is_idle {
+            // A new proof would wake a sleeping disk.
+            self.tracker.take_if(|tracker| !is_running || !tracker.is_proven());
         }
+        let needs_events = self.wants_tail || (is_running && !is_idle);
         let tracking = if needs_events || self.tracker.is_some() { self.track_writes() } else { Ok(()) };
         let outcome = self.try_cut()?;
         if !outcome.is_empty {

@@ -43,7 +43,7 @@ impl Unseen {
 
 impl Source {
     /// True for SQLite's index of its log, which SQLite rebuilds when it opens the database.
-    fn is_sqlite_index(&self, path: &Path) -> bool {
+    pub(super) fn is_sqlite_index(&self, path: &Path) -> bool {
         let database = path.to_str().and_then(|path| path.strip_suffix("-shm"));
         database.is_some_and(|database| self.index.get(format!("{database}-wal").as_ref()).is_some())
     }

@@ -1,4 +1,4 @@
-//! Tests the writers that are no first thread of a container.
+//! Tests writes that send no event of fanotify, by processes that a scan of the containers can miss.
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::process::{Child, ChildStderr, Command, Stdio};

@@ -74,6 +74,12 @@ impl DiskWatch {
         self.probes.iter().try_for_each(|probe| probe.prove().inspect_err(|_| lock(&REGISTRY).record_failure_of(probe)))
     }
 
+    /// False if an event has been lost since the last proofs.
+    pub(crate) fn is_proven(&self) -> bool {
+        let epoch = self.tracer.status().map(|(epoch, _)| epoch);
+        self.probes.iter().all(|probe| probe.is_proven_in(epoch))
+    }
+
     /// Reports each event from before this call once.
     pub(crate) fn take(&self) -> Activity {
         let epoch = self.tracer.status().map(|(epoch, _)| epoch);
