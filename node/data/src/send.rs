@@ -143,6 +143,10 @@ pub struct Sender {
     foreign: ForeignFiles,
     /// When a process outside the containers last wrote while they were frozen.
     freeze_spoilt_at: Option<Instant>,
+    /// During a rest: the root, path and process of each file that a writer has closed since its start.
+    closings: Option<Vec<(usize, PathBuf, u32)>>,
+    /// The files that processes outside the containers open too briefly for a scan. They are read behind guards.
+    closed_by_foreigners: BTreeSet<Inode>,
     /// The files that writers open too briefly for a scan.
     reopened: BTreeSet<Inode>,
     /// True if a rest has overlooked a changed file since the last cut.
@@ -226,6 +230,8 @@ impl Sender {
             scanned_at: SystemTime::UNIX_EPOCH,
             foreign: ForeignFiles::default(),
             freeze_spoilt_at: None,
+            closings: None,
+            closed_by_foreigners: BTreeSet::new(),
             reopened: BTreeSet::new(),
             has_overlooked: false,
             tracker: None,
@@ -415,7 +421,10 @@ impl Sender {
         }
 
         self.scanned_at = SystemTime::now();
-        self.open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
+        let found = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
+        let OpenFiles { guarded, has_failed_guard, .. } = std::mem::replace(&mut self.open_files, found);
+        self.open_files.guarded = guarded;
+        self.open_files.has_failed_guard = has_failed_guard;
         for device in self.sources.iter().flat_map(|source| &source.devices) {
             self.open_files.assume_device(*device);
         }
@@ -428,7 +437,11 @@ impl Sender {
 
     /// The events of fanotify. None if they are unknown, so that all roots have to be walked.
     fn drain_events(&mut self, roots: &[Entry]) -> Option<Events> {
-        self.watcher.as_mut()?.drain(roots).ok()
+        let events = self.watcher.as_mut()?.drain(roots).ok()?;
+        if let Some(closings) = &mut self.closings {
+            closings.extend(events.closed.iter().cloned());
+        }
+        Some(events)
     }
 
     /// Waits for the calls that were changing the entries of the last rounds, and returns the open roots.

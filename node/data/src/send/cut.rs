@@ -269,6 +269,7 @@ impl Sender {
             (None, Hold::Freeze(_) | Hold::FreezeAll) => Ok(Finding::Stalled),
         };
         let has_held = self.writers.release();
+        let unguarded = self.list_unguarded_reads();
         let held_for = began.map(|began| began.elapsed().min(limit));
         match hold {
             Hold::Nobody => {}
@@ -283,8 +284,10 @@ impl Sender {
                 Finding::Disturbed
             }
             Finding::Rest(rest) if self.has_overlooked_writer(&rest)? => Finding::Disturbed,
+            Finding::Rest(_) if self.has_foreign_closing(&unguarded)? => Finding::Disturbed,
             finding => finding,
         };
+        self.closings = None;
         if matches!(finding, Finding::Disturbed) {
             self.sources.iter_mut().for_each(Source::discard_clones);
         }
@@ -303,7 +306,7 @@ impl Sender {
     fn check_foreign(&mut self, hold: &Hold, finding: Finding) -> Result<Finding, CopyError> {
         let has_rested = match finding {
             Finding::Proven(Proof::Standstill) => self.have_foreign_files_rested()?,
-            Finding::Rest(_) => self.check_guards()?,
+            Finding::Rest(_) => self.check_guards()? && !self.has_unguarded_mapping(),
             Finding::Proven(_) | Finding::Disturbed | Finding::Stalled => true,
         };
         if !has_rested && *hold == Hold::FreezeAll {

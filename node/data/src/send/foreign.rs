@@ -16,6 +16,8 @@ use std::{fs, io};
 use super::index::Inode;
 use super::open_files::{self, Access, OpenFiles};
 use super::rest::Tick;
+use super::round::distribute;
+use super::source::Source;
 use super::writers::wait_for_calls;
 use super::{Sender, read_clock};
 use crate::error::CopyError;
@@ -33,6 +35,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// After a foreign writer has spoilt a freeze, restless writers get no other for this long.
 const FREEZE_RESPITE: Duration = Duration::from_mins(1);
+
+/// The most files that keep their guards because a process outside the containers has once closed them.
+const MAX_CLOSED: usize = 1_024;
 
 static LAST_SCAN: Mutex<Option<Arc<HostScan>>> = Mutex::new(None);
 
@@ -83,12 +88,6 @@ pub(super) struct ForeignFiles {
     files: BTreeMap<Inode, (Access, BTreeSet<u32>)>,
 }
 
-impl ForeignFiles {
-    fn is_mapped(&self, inode: Inode) -> bool {
-        self.files.get(&inode).is_some_and(|(access, _)| *access == Access::Mapped)
-    }
-}
-
 /// Makes each later write through a mapping change the stamp that `file` has. Returns false if that is not sure.
 pub(super) fn guard(file: &Entry, mappers: &BTreeSet<u32>) -> io::Result<bool> {
     // A write in the tick of the stamp would leave it alone.
@@ -136,14 +135,6 @@ impl Sender {
             }
         }
 
-        // The last reading of a newly found mapping had no guard.
-        let new = foreign.files.keys().filter(|inode| foreign.is_mapped(**inode) && !self.foreign.is_mapped(**inode));
-        let new: BTreeSet<Inode> = new.copied().collect();
-        for source in &mut self.sources {
-            for (path, _) in source.index.find(&new) {
-                source.read_again(&path);
-            }
-        }
         let earlier = std::mem::replace(&mut self.foreign, foreign);
         // The next round needs its guards, even if no scan of the containers comes first.
         self.add_foreign_files();
@@ -200,7 +191,9 @@ impl Sender {
 
     /// Adds the foreign files to the last scan of the containers.
     pub(super) fn add_foreign_files(&mut self) {
-        let inodes: BTreeSet<Inode> = self.foreign.files.keys().copied().collect();
+        // Without write events, a process can map an open file and unmap it again between two scans.
+        let least_guarded = if self.tracker.is_some() { Access::Mapped } else { Access::Buffered };
+        let inodes = &self.foreign.files.keys().copied().collect() | &self.closed_by_foreigners;
         let mut indexed = BTreeSet::new();
         let mut unguardable = BTreeSet::new();
         for source in &mut self.sources {
@@ -212,17 +205,28 @@ impl Sender {
             }
         }
 
+        let mut guarded: BTreeMap<_, _> = self.closed_by_foreigners.iter().map(|it| (*it, BTreeSet::new())).collect();
         for (inode, (access, pids)) in &self.foreign.files {
+            let is_guarded = *access >= least_guarded && !unguardable.contains(inode);
+            if is_guarded {
+                guarded.insert(*inode, pids.clone());
+            }
             match access {
-                Access::Mapped if !unguardable.contains(inode) => {
-                    self.open_files.guarded.insert(*inode, pids.clone());
-                    self.open_files.add(*inode, Access::Buffered);
-                }
+                Access::Mapped if is_guarded => self.open_files.add(*inode, Access::Buffered),
                 // Direct I/O on other data of the host says nothing about this group.
                 Access::Direct if !indexed.contains(inode) => self.open_files.add(*inode, Access::Buffered),
                 _ => self.open_files.add(*inode, *access),
             }
         }
+
+        // The last reading of these files had no guard.
+        let new = guarded.keys().filter(|inode| !self.open_files.guarded.contains_key(inode)).copied().collect();
+        for source in &mut self.sources {
+            for (path, _) in source.index.find(&new) {
+                source.read_again(&path);
+            }
+        }
+        self.open_files.guarded = guarded;
     }
 
     /// The processes outside the containers that had a file of the copy open for writing.
@@ -273,6 +277,18 @@ impl Sender {
         Ok(have_rested)
     }
 
+    /// True if a write event has reported a new mapping of a file that a process outside the containers has open, and
+    /// that has no guard.
+    pub(super) fn has_unguarded_mapping(&mut self) -> bool {
+        let mapped = self.tracker.iter().flat_map(|tracker| &tracker.unexplained);
+        let is_exposed =
+            |inode: &Inode| self.foreign.files.contains_key(inode) && !self.open_files.guarded.contains_key(inode);
+        let exposed = mapped.copied().filter(is_exposed).collect();
+        self.sources
+            .iter_mut()
+            .any(|source| source.index.find(&exposed).iter().any(|(path, _)| !source.is_sqlite_index(path)))
+    }
+
     /// True if a new scan finds a process outside the containers that the last round has not known of.
     pub(super) fn has_overlooked_foreign_writer(&mut self) -> Result<bool, CopyError> {
         let earlier = self.scan_host(Instant::now())?;
@@ -280,6 +296,43 @@ impl Sender {
             |(inode, (access, _)): &(&Inode, &(Access, _))| earlier.files.get(inode).is_none_or(|it| it.0 < *access);
         let new: BTreeSet<Inode> = self.foreign.files.iter().filter(is_new).map(|(inode, _)| *inode).collect();
         Ok(!self.list_indexed(&new).is_empty())
+    }
+
+    /// The files that the last round has read without a guard, although one would work.
+    pub(super) fn list_unguarded_reads(&self) -> BTreeSet<Inode> {
+        let mut inodes = BTreeSet::new();
+        for source in self.sources.iter().filter(|source| source.file_system.has_reliable_stamps()) {
+            let paths = source.visited.iter().filter(|path| !source.is_sqlite_index(path));
+            inodes.extend(paths.filter_map(|path| Some(source.index.get(path)?.inode)));
+        }
+        inodes.retain(|inode| !self.open_files.guarded.contains_key(inode));
+        inodes
+    }
+
+    /// True if a process outside the containers has closed one of these files since the last round began. It may have
+    /// written through a mapping that no scan has seen. The file then gets a guard.
+    pub(super) fn has_foreign_closing(&mut self, files: &BTreeSet<Inode>) -> Result<bool, CopyError> {
+        // Without fanotify, only the scans tell of such a process.
+        if self.watcher.is_none() {
+            return Ok(false);
+        }
+        let roots: Vec<Entry> = self.sources.iter().map(Source::open).collect::<Result<_, _>>()?;
+        distribute(self.drain_events(&roots), &mut self.sources);
+        let mut own = BTreeSet::from_iter(self.writers.list().map_err(CopyError::Writers)?);
+        own.insert(std::process::id());
+
+        let closings = self.closings.iter().flatten().filter(|(.., pid)| !own.contains(pid));
+        let closed = closings.filter_map(|(root, path, _)| Some(self.sources[*root].index.get(path)?.inode));
+        let closed: BTreeSet<Inode> = closed.filter(|inode| files.contains(inode)).collect();
+        if closed.is_empty() {
+            return Ok(false);
+        }
+        if self.closed_by_foreigners.len() > MAX_CLOSED {
+            self.closed_by_foreigners.clear();
+        }
+        self.closed_by_foreigners.extend(closed);
+        self.add_foreign_files();
+        Ok(true)
     }
 
     /// True if a process outside the containers has lately written during a freeze, so that another would be in vain.

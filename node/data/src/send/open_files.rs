@@ -29,7 +29,7 @@ pub(super) struct OpenFiles {
     pub(super) mapped_read_only: BTreeSet<Inode>,
     /// The processes that have each file mapped for writing.
     pub(super) mappers: BTreeMap<Inode, BTreeSet<u32>>,
-    /// The files that processes outside the containers have mapped, with those processes. Each is read behind a
+    /// The files that processes outside the containers may have mapped, with those processes. Each is read behind a
     /// [guard](super::foreign), so that its stamp shows any later write.
     pub(super) guarded: BTreeMap<Inode, BTreeSet<u32>>,
     /// True if a round has read one of `guarded` although its guard has failed.

@@ -138,6 +138,7 @@ impl Sender {
             }
 
             let began = (SystemTime::now(), Instant::now());
+            self.closings = Some(Vec::new());
             self.scan_open_files()?;
             for source in &mut self.sources {
                 source.discard_clones();
@@ -243,12 +244,12 @@ impl Sender {
             return Ok(true);
         }
         let roots: Vec<Entry> = self.sources.iter().map(Source::open).collect::<Result<_, _>>()?;
-        let Some(mut events) = self.drain_events(&roots).filter(|events| !events.has_overflowed) else {
+        let Some(events) = self.drain_events(&roots).filter(|events| !events.has_overflowed) else {
             distribute(None, &mut self.sources);
             return Ok(true);
         };
 
-        let mut candidates: Vec<(usize, PathBuf)> = std::mem::take(&mut events.closed);
+        let mut candidates = Vec::from_iter(events.closed.iter().map(|(root, path, _)| (*root, path.clone())));
         let written = events.files.iter().filter(|(_, hint)| **hint == Hint::Written).map(|(inode, _)| inode);
         let inodes: BTreeSet<Inode> = written.chain(self.open_files.access.keys()).copied().collect();
         distribute(Some(events), &mut self.sources);

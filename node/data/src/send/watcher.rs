@@ -50,8 +50,8 @@ pub(super) struct Events {
     pub(super) named: Vec<(usize, PathBuf, Hint)>,
     /// The files that have changed. An event has only one of their names, and that one may be gone.
     pub(super) files: BTreeMap<Inode, Hint>,
-    /// The part of `named` that a writer has closed.
-    pub(super) closed: Vec<(usize, PathBuf)>,
+    /// The part of `named` that a writer has closed, each with the id of that process.
+    pub(super) closed: Vec<(usize, PathBuf, u32)>,
     pub(super) has_overflowed: bool,
 }
 
@@ -214,7 +214,8 @@ impl Watcher {
                     events.named.push((*root, folder.clone(), Hint::Touched));
                 }
                 if mask & libc::FAN_CLOSE_WRITE != 0 {
-                    events.closed.push((*root, folder.join(OsStr::from_bytes(name))));
+                    let pid = u32::from_ne_bytes(*event.get(20..)?.first_chunk()?);
+                    events.closed.push((*root, folder.join(OsStr::from_bytes(name)), pid));
                 }
                 if !matches!(name, b"" | b".") {
                     let hint = if mask & REPLACED == 0 { change } else { Hint::Replaced };
