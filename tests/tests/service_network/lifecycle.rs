@@ -219,7 +219,7 @@ fn removed_node_leaves_nothing(hosts: &mut Hosts) {
     let key = hosts.all[1].data.join("keys/tunnel");
     assert!(key.exists());
     assert!(hosts.all[0].dunlin(&["node", "rm", "h2", "--ack", "1"]).status.success());
-    assert_eq!(hosts.all[1].wait_for_agent(), Some(1));
+    assert_eq!(hosts.all[1].wait_for_agent(), Some(4));
     assert_eq!(traces_of_network(&hosts.all[1]), NOTHING);
     assert!(!key.exists());
 }
