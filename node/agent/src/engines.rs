@@ -35,7 +35,7 @@ fn judge_limits(unenforced: &[Limit]) -> CheckRow {
     let kinds: Vec<String> = unenforced.iter().map(ToString::to_string).collect();
     let mut seen = format!("{} limits are not enforced: the engine lacks the cgroup controller", kinds.join(" and "));
     if unenforced.contains(&Limit::Cpu) {
-        seen += ", so a copy has to freeze containers that never stop writing";
+        seen += ", so the copy of data that is written without a pause can lag";
     }
     let remedy = if unenforced.contains(&Limit::Memory) {
         "boot with cgroup_enable=memory (Raspberry Pi OS: /boot/firmware/cmdline.txt); rootless: use cgroup v2"

@@ -40,7 +40,7 @@ pub use manifest::{LoggedCut, Manifest};
 pub use owed_mark::write_owed_mark;
 pub use parents::Parents;
 pub use root::{Examined, examine, find_mark};
-pub use send::{CutOutcome, FREEZE_LIMIT, Hold, Original, PATIENCE, Progress, Proof, Sender, Writers};
+pub use send::{CutOutcome, FREEZE_LIMIT, Hindrance, Hold, Original, PATIENCE, Progress, Proof, Sender, Writers};
 pub use staging::{
     CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,
 };

@@ -9,11 +9,14 @@ mod content;
 mod cut;
 mod foreign;
 mod gaps;
+mod guards;
+mod halt;
 mod index;
 mod listing;
 mod marks;
 mod open_files;
 mod progress;
+mod recent;
 mod recorder;
 mod rest;
 mod resume;
@@ -31,13 +34,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use check::{Check, Pass};
 use cut::FreezeCause;
-pub use cut::{CutOutcome, PATIENCE, Proof};
+pub use cut::{CutOutcome, Hindrance, PATIENCE, Proof};
 use dunlin_gossip::model::Lineage;
 use foreign::ForeignFiles;
 use gaps::Tracker;
+use guards::Guards;
 use index::Inode;
 use open_files::OpenFiles;
 pub use progress::Progress;
+use recent::RecentFiles;
 use recorder::Recorder;
 use resume::ResumeLog;
 use round::{Pace, Round};
@@ -119,8 +124,10 @@ pub struct Sender {
     failures: Option<(Instant, u32)>,
     /// The number of those that have [stalled](CutOutcome::has_stalled).
     stalls: u64,
-    /// The time for which cuts may fail before all writers are frozen. It is [`PATIENCE`] at first.
+    /// The time for which cuts may fail before they need a freeze. It is [`PATIENCE`] at first.
     pub patience: Duration,
+    /// True if the data's owner allows freezes.
+    pub may_freeze: bool,
     /// The longest hold. Above [`FREEZE_LIMIT`], each cut freezes all writers.
     pub freeze_limit: Duration,
     last_freeze: Option<(Instant, FreezeCause)>,
@@ -145,12 +152,14 @@ pub struct Sender {
     freeze_spoilt_at: Option<Instant>,
     /// During a rest: the root, path and process of each file that a writer has closed since its start.
     closings: Option<Vec<(usize, PathBuf, u32)>>,
+    /// The scan of the containers at the start of the last rest.
+    held: OpenFiles,
     /// The files that processes outside the containers open too briefly for a scan. They are read behind guards.
     closed_by_foreigners: BTreeSet<Inode>,
-    /// The files that writers open too briefly for a scan.
-    reopened: BTreeSet<Inode>,
-    /// True if a rest has overlooked a changed file since the last cut.
-    has_overlooked: bool,
+    guards: Guards,
+    /// True if a rest has overlooked a changed file, so that the next cut has to watch the openings of files.
+    pub(crate) has_overlooked: bool,
+    recent: Option<RecentFiles>,
     tracker: Option<Tracker>,
     /// True if a tail is to follow the next cut.
     pub wants_tail: bool,
@@ -166,7 +175,7 @@ pub struct Sender {
     #[cfg(test)]
     pub(crate) avoids_gaps: bool,
     #[cfg(test)]
-    pub(crate) always_walks: bool,
+    pub(crate) always_halts: bool,
     /// Most tests make too many cuts for a scan of all processes in each.
     #[cfg(test)]
     pub(crate) ignores_host: bool,
@@ -215,6 +224,7 @@ impl Sender {
             failures: None,
             stalls: 0,
             patience: PATIENCE,
+            may_freeze: false,
             freeze_limit: FREEZE_LIMIT,
             last_freeze: None,
             reported_freeze: None,
@@ -231,9 +241,11 @@ impl Sender {
             foreign: ForeignFiles::default(),
             freeze_spoilt_at: None,
             closings: None,
+            held: OpenFiles::default(),
             closed_by_foreigners: BTreeSet::new(),
-            reopened: BTreeSet::new(),
+            guards: Guards::default(),
             has_overlooked: false,
+            recent: None,
             tracker: None,
             wants_tail: false,
             tail: None,
@@ -246,7 +258,7 @@ impl Sender {
             #[cfg(test)]
             avoids_gaps: false,
             #[cfg(test)]
-            always_walks: false,
+            always_halts: false,
             #[cfg(test)]
             ignores_host: true,
             max_compared: unseen::MAX_COMPARED,
@@ -401,6 +413,8 @@ impl Sender {
             follows_small: self.tracker.is_some(),
             renames_from: self.renames_from,
             open_files: &mut self.open_files,
+            guards: &mut self.guards,
+            recent: &mut self.recent,
             began: self.scanned_at,
             selected: None,
             packer: Packer::new(self.measured.1.is_some()),
@@ -421,14 +435,15 @@ impl Sender {
         }
 
         self.scanned_at = SystemTime::now();
-        let found = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
-        let OpenFiles { guarded, has_failed_guard, .. } = std::mem::replace(&mut self.open_files, found);
-        self.open_files.guarded = guarded;
-        self.open_files.has_failed_guard = has_failed_guard;
+        self.open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
         for device in self.sources.iter().flat_map(|source| &source.devices) {
             self.open_files.assume_device(*device);
         }
+        self.choose_own_guards()?;
         self.add_foreign_files();
+        if let Some(recent) = &mut self.recent {
+            recent.add(self.open_files.access.keys().copied());
+        }
         if let Some(tracker) = &mut self.tracker {
             tracker.on_scan(&self.open_files, &mut self.sources);
         }

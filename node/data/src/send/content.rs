@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::clones::start_writeback;
-use super::foreign;
 use super::index::{Content, Inode, inode_of};
 use super::open_files::Access;
 use super::resume::Waits;
@@ -46,6 +45,9 @@ pub(super) struct Followed {
     watch: FileWatch,
     identity: Identity,
     unread: Unread,
+    /// The ranges of a mapped file since the start of this cut. The kernel reports a page just before it marks it as
+    /// dirty, so a guard can miss it. The next cut guards and reads them once more.
+    dirtied: Vec<Range<u64>>,
     /// True if an operation that no range describes may still be in progress. All of it is read once that has ended.
     is_in_doubt: bool,
     written_at: Instant,
@@ -53,7 +55,13 @@ pub(super) struct Followed {
 
 impl Followed {
     pub(super) fn collect(&mut self) {
-        match (self.watch.take(), &mut self.unread) {
+        let written = self.watch.take();
+        if let Written::Ranges(new) = &written
+            && self.sees_mapped_writes()
+        {
+            self.dirtied.extend_from_slice(new);
+        }
+        match (written, &mut self.unread) {
             (Written::Ranges(new), _) if new.is_empty() => return,
             (Written::Ranges(new), Unread::Ranges(ranges)) => ranges.extend(new),
             (Written::Ranges(_), Unread::All) => {}
@@ -65,12 +73,27 @@ impl Followed {
         self.written_at = Instant::now();
     }
 
+    /// Collects the ranges for a new cut.
+    pub(super) fn begin_cut(&mut self) {
+        let dirtied = std::mem::take(&mut self.dirtied);
+        if let Unread::Ranges(ranges) = &mut self.unread {
+            ranges.extend(dirtied);
+        }
+        self.collect();
+    }
+
     pub(super) const fn is_in_doubt(&self) -> bool {
         self.is_in_doubt
     }
 
+    /// A mapped file is never idle, because its first write without events would have it read whole.
     pub(super) fn is_idle(&self) -> bool {
-        self.written_at.elapsed() > IDLE
+        self.written_at.elapsed() > IDLE && !self.sees_mapped_writes()
+    }
+
+    /// True if the ranges include each page that has become dirty.
+    pub(super) fn sees_mapped_writes(&self) -> bool {
+        self.watch.sees_mapped_writes()
     }
 
     pub(super) const fn has_unread(&self) -> bool {
@@ -188,12 +211,15 @@ impl Source {
     /// Starts or stops to follow a file, as the ways in which it is open allow.
     fn update_following(&mut self, round: &Round<'_>, path: &Path, file: &Entry, hint: Hint) {
         let inode = inode_of(file.identity());
-        let is_guarded = round.open_files.guarded.contains_key(&inode);
-        let access = if is_guarded { Some(Access::Mapped) } else { round.open_files.access.get(&inode).copied() };
-        let is_visible = |watch: &FileWatch| match access {
-            None | Some(Access::Buffered) => true,
-            Some(Access::Direct) => watch.sees_direct_writes(),
-            Some(Access::Mapped) => false,
+        let is_guarded = round.guards.contains(inode);
+        let access = round.open_files.access.get(&inode).copied();
+        let is_visible = |watch: &FileWatch| {
+            watch.sees_mapped_writes() == is_guarded
+                && match access {
+                    None | Some(Access::Buffered) => true,
+                    Some(Access::Direct) => watch.sees_direct_writes(),
+                    Some(Access::Mapped) => false,
+                }
         };
         if let Some(followed) = self.followed.get(path) {
             if followed.identity != file.identity() || !is_visible(&followed.watch) {
@@ -210,12 +236,17 @@ impl Source {
                 Some(_) => self.open().ok(),
                 None => Entry::open_root(parent).ok(),
             });
-            let Some(watch) = folder.and_then(|folder| FileWatch::start(file, &folder).ok()).filter(is_visible) else {
-                return;
-            };
+            let start = if is_guarded { FileWatch::start_with_mappings } else { FileWatch::start };
+            let Some(watch) = folder.and_then(|folder| start(file, &folder).ok()).filter(is_visible) else { return };
             let identity = file.identity();
-            let followed =
-                Followed { watch, identity, unread: Unread::All, is_in_doubt: true, written_at: Instant::now() };
+            let followed = Followed {
+                watch,
+                identity,
+                unread: Unread::All,
+                dirtied: Vec::new(),
+                is_in_doubt: true,
+                written_at: Instant::now(),
+            };
             self.followed.insert(path.to_owned(), followed);
         }
     }
@@ -264,6 +295,7 @@ impl Source {
         let size = file.metadata.len();
         let count = u32::try_from(size.div_ceil(round.block_size)).unwrap_or(u32::MAX);
         let mut ranges = vec![ALL];
+        let mut has_page_events = false;
         if let Some(followed) = self.followed.get_mut(path) {
             ranges = followed.take(round.block_size, round.pace.is_frozen());
             if ranges == [ALL] && round.may_postpone && size > TOO_LARGE_TO_FREEZE {
@@ -276,22 +308,35 @@ impl Source {
             if !ranges.is_empty() && ranges != [ALL] {
                 round.progress.reads_by_range.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             }
+            if followed.sees_mapped_writes() {
+                has_page_events = true;
+                // A page that stays dirty sends no further event, so its range has to be read again.
+                if !ranges.is_empty() && !round.guards.guard_by_events(file, round.pace).at(&label)? {
+                    followed.put_back(&ranges, round.block_size);
+                }
+            }
             // A new size can cut the last block short.
             ranges.push(count.saturating_sub(1)..count);
         }
 
         let inode = inode_of(file.identity());
+        if let Some(recent) = round.recent
+            && self.index.get(path).is_some_and(|copied| copied.stamp == 0 || copied.inode != inode)
+        {
+            // A file that is new here may have been opened where no mark was.
+            recent.add([inode]);
+        }
+
         let mut is_settled = self.file_system.has_reliable_stamps() && round.is_settled(file);
         if is_settled && round.open_files.mapped_read_only.contains(&inode) {
             // After `mprotect`, only a write to a clean page changes the stamp.
             is_settled = start_writeback(file).at(&label)?;
         }
 
-        if let Some(mappers) = round.open_files.guarded.get(&inode)
-            && !foreign::guard(file, mappers).at(&label)?
-        {
-            round.open_files.has_failed_guard = true;
-            is_settled = false;
+        if has_page_events {
+            is_settled &= !self.followed.get(path).is_some_and(Followed::has_unread);
+        } else if round.guards.contains(inode) {
+            is_settled &= round.guards.guard_by_stamp(file, round.pace).at(&label)?;
         }
 
         let attributes = Attributes::read(file).at(&label)?;

@@ -1,15 +1,14 @@
 //! Makes one cut, with the least restraint on the writers that yields a proof.
 //!
-//! A freeze interrupts system calls as a signal does, and many programs then lose data. So it comes last.
+//! A freeze interrupts system calls as a signal does, and many programs then lose data. So it comes last, and only
+//! if the owner of the data has allowed it.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::check::Check;
 use super::gaps::{Budget, Search, Tracker};
-use super::open_files::Access;
-use super::rest::Rest;
+use super::rest::{Rest, Witness};
 use super::round::Pace;
 use super::source::Source;
 use super::writers::{Hold, wait_for_calls};
@@ -17,7 +16,7 @@ use super::{FREEZE_LIMIT, Sender};
 use crate::error::CopyError;
 use crate::wire::Command;
 
-/// The time without a cut after which all writers are frozen. A copy counts as behind after a minute.
+/// The time without a cut after which a group needs a freeze. A copy counts as behind after a minute.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 /// The cuts that have to fail before that freeze. One cut with a large upload can outlast the patience.
 const MIN_TRIES: u32 = 3;
@@ -38,8 +37,19 @@ pub enum Proof {
     Gap,
     /// The times of the files show that no write began during the last round.
     Rest,
-    /// No writer has run during the last round.
+    /// The scheduler has given no writer any processor time during the last round.
+    Halt,
+    /// Each writer was frozen during the last round, or none existed.
     Standstill,
+}
+
+/// Why the cuts of a group keep failing without a freeze.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Hindrance {
+    /// The containers leave no pause that is long enough. A freeze would help.
+    Containers,
+    /// This process outside the containers has a file of the data open for writing. No hold restrains it.
+    ForeignWriter(u32),
 }
 
 /// The result of an attempt to make a cut.
@@ -53,6 +63,8 @@ pub struct CutOutcome {
     pub proof: Option<Proof>,
     /// True if it has failed although no writer was to run. Otherwise a failed cut has stronger means left.
     pub has_stalled: bool,
+    /// Set if the patience is over, and no freeze was tried.
+    pub hindrance: Option<Hindrance>,
     /// The time for which writers were frozen.
     pub frozen_for: Duration,
     /// The time for which the writers were only throttled.
@@ -74,10 +86,6 @@ impl CutOutcome {
 /// Why only a freeze yields a cut.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FreezeCause {
-    #[error("the containers that map the large file {0:?} for writing")]
-    Mapped(PathBuf, BTreeSet<u32>),
-    #[error("its containers, because {0:?} is not on ext4, XFS, Btrfs or ZFS")]
-    FileSystem(PathBuf),
     #[error("its containers, because their writes did not pause")]
     Restless,
     #[error("its containers, as their copy_pause allows")]
@@ -125,7 +133,6 @@ impl Sender {
         let was_restless = matches!(self.last_freeze, Some((at, FreezeCause::Restless)) if at >= began);
         self.failures = was_restless.then_some((moment, MIN_TRIES));
         self.stalls = 0;
-        self.has_overlooked = false;
         if let Some(path) = self.sources.iter().find_map(|it| Some(it.path.join(it.suspects.keys().next()?))) {
             return Err(CopyError::MissedWrite(path));
         }
@@ -150,18 +157,22 @@ impl Sender {
     /// file that is in doubt.
     fn catch_up(&mut self) -> Result<bool, CopyError> {
         for followed in self.sources.iter_mut().flat_map(|source| source.followed.values_mut()) {
-            followed.collect();
+            followed.begin_cut();
         }
         self.renew_foreign_files()?;
+        self.renew_recent_files()?;
         self.scan_open_files()?;
         self.scan_after_lost_events()?;
         let has_doubts =
             self.sources.iter().any(Source::has_doubts) || self.tracker.as_ref().is_some_and(|it| !it.is_sure());
-        let have_calls_ended = !has_doubts || wait_for_calls(&self.list_running());
-        if have_calls_ended {
+        let have_calls_ended = !(has_doubts || self.recent.is_some()) || wait_for_calls(&self.list_running());
+        if have_calls_ended || !has_doubts {
             self.end_doubts();
         }
-        self.send_bulk().map(|()| have_calls_ended)
+        if let Some(recent) = &mut self.recent {
+            recent.is_complete &= have_calls_ended;
+        }
+        self.send_bulk().map(|()| have_calls_ended || !has_doubts)
     }
 
     /// Makes rounds while they get much shorter.
@@ -191,55 +202,58 @@ impl Sender {
     }
 
     fn seek_proof(&mut self, have_calls_ended: bool, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+        #[cfg(test)]
+        if self.always_freezes {
+            return self.freeze(FreezeCause::Restless, outcome);
+        }
+        if self.freeze_limit > FREEZE_LIMIT {
+            return self.freeze(FreezeCause::LongPause, outcome);
+        }
+
+        if have_calls_ended {
+            self.seek_proof_without_freeze(outcome)?;
+        }
         let is_overdue =
             self.failures.is_some_and(|(since, count)| count >= MIN_TRIES && since.elapsed() >= self.patience);
-        match self.find_freeze_cause()? {
-            Some(FreezeCause::Mapped(..)) if !have_calls_ended => {}
-            Some(cause @ FreezeCause::Mapped(..)) => self.freeze(cause, outcome)?,
-            Some(cause) => return self.freeze(cause, outcome),
-            None if have_calls_ended => {
-                self.attempt(&Hold::Nobody, outcome)?;
-                // Data without a running container has no write events until it needs them.
-                if !outcome.is_decided() && self.tracker.is_none() && self.track_writes().is_ok() && self.catch_up()? {
-                    self.attempt(&Hold::Nobody, outcome)?;
-                }
-                if !outcome.is_decided() {
-                    self.send_bulk()?;
-                    self.attempt(&Hold::Throttle, outcome)?;
-                }
-            }
-            None => {}
+        if outcome.is_decided() || !is_overdue {
+            return Ok(());
         }
-        if !outcome.is_decided() && is_overdue && !self.is_freeze_futile() {
+
+        if self.may_freeze && !self.is_freeze_futile() {
             self.send_bulk()?;
-            self.freeze(FreezeCause::Restless, outcome)?;
+            return self.freeze(FreezeCause::Restless, outcome);
         }
+        let foreign_writer = self.list_foreign_writers().pop_first();
+        outcome.hindrance = Some(foreign_writer.map_or(Hindrance::Containers, Hindrance::ForeignWriter));
         Ok(())
     }
 
-    fn find_freeze_cause(&mut self) -> Result<Option<FreezeCause>, CopyError> {
+    fn seek_proof_without_freeze(&mut self, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+        let trusts_files = self.has_reliable_stamps();
         #[cfg(test)]
-        if self.always_freezes {
-            return Ok(Some(FreezeCause::Restless));
+        let trusts_files = trusts_files && !self.always_halts;
+        let witness = if trusts_files { Witness::Files } else { Witness::Scheduler };
+
+        self.attempt(Hold::Nobody, witness, outcome)?;
+        // Data without a running container has no write events until it needs them.
+        if !outcome.is_decided() && self.tracker.is_none() && self.track_writes().is_ok() && self.catch_up()? {
+            self.attempt(Hold::Nobody, witness, outcome)?;
         }
-        if self.freeze_limit > FREEZE_LIMIT {
-            return Ok(Some(FreezeCause::LongPause));
+        if outcome.is_decided() {
+            return Ok(());
         }
-        if let Some(source) = self.sources.iter().find(|source| !source.file_system.has_reliable_stamps()) {
-            return Ok(Some(FreezeCause::FileSystem(source.path.clone())));
-        }
-        let large = self.sort_unseen(&self.open_files.list_from(Access::Mapped))?.large;
-        let pids = large.iter().filter_map(|file| self.open_files.mappers.get(&file.inode)).flatten().copied();
-        Ok(large.last().map(|file| FreezeCause::Mapped(file.label(&self.sources), pids.collect())))
+
+        // A mapped file that is new in this cut has no guard yet.
+        self.scan_open_files()?;
+        // A guard waits for the disk, which may be too slow for a hold. A halt needs no guard, but any timer ends it.
+        let is_turn_of_halt = !self.guards.list_own().is_empty() && self.failures.is_some_and(|it| it.1 % 2 == 1);
+        self.send_bulk()?;
+        self.attempt(Hold::Throttle, if is_turn_of_halt { Witness::Scheduler } else { witness }, outcome)
     }
 
     fn freeze(&mut self, cause: FreezeCause, outcome: &mut CutOutcome) -> Result<(), CopyError> {
-        let hold = match &cause {
-            FreezeCause::Mapped(_, pids) => Hold::Freeze(pids.clone()),
-            FreezeCause::FileSystem(_) | FreezeCause::Restless | FreezeCause::LongPause => Hold::FreezeAll,
-        };
         self.last_freeze = Some((Instant::now(), cause));
-        self.attempt(&hold, outcome)
+        self.attempt(Hold::Freeze, Witness::Scheduler, outcome)
     }
 
     /// Tells the receiver why writers get frozen, so that `volume ls` can say it.
@@ -253,9 +267,9 @@ impl Sender {
         Ok(())
     }
 
-    fn attempt(&mut self, hold: &Hold, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+    fn attempt(&mut self, hold: Hold, witness: Witness, outcome: &mut CutOutcome) -> Result<(), CopyError> {
         // A throttled writer may hold the lock of a file. The sender then waits for the whole limit.
-        let limit = match *hold == Hold::Throttle && self.can_find_gaps()? {
+        let limit = match hold == Hold::Throttle && witness == Witness::Files && self.has_short_rounds()? {
             true => (GAP_SEARCH + 3 * self.round_took).min(self.freeze_limit),
             false => self.freeze_limit,
         };
@@ -263,10 +277,10 @@ impl Sender {
         let moment = Instant::now();
         let finding = match (began, hold) {
             (Some(began), _) => {
-                self.read_in_hold(hold, began + limit).and_then(|found| self.check_foreign(hold, found))
+                self.read_in_hold(hold, witness, began + limit).and_then(|found| self.check_foreign(hold, found))
             }
             (None, Hold::Nobody | Hold::Throttle) => Ok(Finding::Disturbed),
-            (None, Hold::Freeze(_) | Hold::FreezeAll) => Ok(Finding::Stalled),
+            (None, Hold::Freeze) => Ok(Finding::Stalled),
         };
         let has_held = self.writers.release();
         let unguarded = self.list_unguarded_reads();
@@ -274,7 +288,7 @@ impl Sender {
         match hold {
             Hold::Nobody => {}
             Hold::Throttle => outcome.throttled_for += held_for.unwrap_or_default(),
-            Hold::Freeze(_) | Hold::FreezeAll => outcome.frozen_for += held_for.unwrap_or(limit),
+            Hold::Freeze => outcome.frozen_for += held_for.unwrap_or(limit),
         }
 
         let finding = match finding? {
@@ -295,6 +309,7 @@ impl Sender {
         outcome.has_stalled = matches!(finding, Finding::Stalled);
         outcome.proof = match finding {
             Finding::Proven(proof) => Some(proof),
+            Finding::Rest(Rest { witness: Witness::Scheduler, .. }) => Some(Proof::Halt),
             Finding::Rest(rest) => self.have_mappings_rested(&rest).then_some(Proof::Rest),
             Finding::Disturbed | Finding::Stalled => None,
         };
@@ -302,38 +317,42 @@ impl Sender {
         self.channel.flush()
     }
 
-    /// Rejects a standstill or a rest beside which a known process outside the containers has written.
-    fn check_foreign(&mut self, hold: &Hold, finding: Finding) -> Result<Finding, CopyError> {
+    /// True if write events tell each round what to read, so that a gap is found soon or not at all.
+    fn has_short_rounds(&mut self) -> Result<bool, CopyError> {
+        Ok(self.can_find_gaps()? && self.guards.list_own().is_empty())
+    }
+
+    /// Rejects a round beside which a guarded file has changed, or a known process outside the containers has written.
+    fn check_foreign(&mut self, hold: Hold, finding: Finding) -> Result<Finding, CopyError> {
         let has_rested = match finding {
-            Finding::Proven(Proof::Standstill) => self.have_foreign_files_rested()?,
+            Finding::Proven(Proof::Standstill) | Finding::Rest(Rest { witness: Witness::Scheduler, .. }) => {
+                self.have_foreign_files_rested()?
+            }
             Finding::Rest(_) => self.check_guards()? && !self.has_unguarded_mapping(),
             Finding::Proven(_) | Finding::Disturbed | Finding::Stalled => true,
         };
-        if !has_rested && *hold == Hold::FreezeAll {
+        if !has_rested && hold == Hold::Freeze {
             self.freeze_spoilt_at = Some(Instant::now());
         }
         Ok(if has_rested { finding } else { Finding::Disturbed })
     }
 
-    fn read_in_hold(&mut self, hold: &Hold, deadline: Instant) -> Result<Finding, CopyError> {
+    fn read_in_hold(&mut self, hold: Hold, witness: Witness, deadline: Instant) -> Result<Finding, CopyError> {
         // Many clones that are each quick can together take longer than hashing their files.
         let uses_clones = self.stalls.is_multiple_of(2);
-        if *hold == Hold::FreezeAll || self.list_running().is_empty() {
+        if hold == Hold::Freeze || self.list_running().is_empty() {
             return self.read_at_standstill(deadline, uses_clones);
+        }
+        if witness == Witness::Scheduler {
+            return Ok(self.seek_halt(deadline, uses_clones)?.map_or(Finding::Disturbed, Finding::Rest));
         }
 
         if self.tracker.as_ref().is_some_and(Tracker::is_sure) {
-            let mut frozen = BTreeSet::new();
-            if matches!(hold, Hold::Freeze(_)) {
-                self.scan_open_files()?;
-                frozen = self.list_frozen_mappings();
-                self.run_round(Pace::Held(deadline), uses_clones)?;
-            }
             let budget = match hold {
                 Hold::Nobody => Budget { pace: Pace::Free, rounds: GAP_ROUNDS, time: GAP_SEARCH },
                 _ => Budget { pace: Pace::Held(deadline), rounds: u32::MAX, time: GAP_SEARCH + 3 * self.round_took },
             };
-            match self.search_gap(&budget, frozen)? {
+            match self.search_gap(&budget)? {
                 Search::Found => return Ok(Finding::Proven(Proof::Gap)),
                 Search::Busy => return Ok(Finding::Disturbed),
                 Search::Blind => {}

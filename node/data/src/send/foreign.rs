@@ -3,11 +3,9 @@
 //! No hold restrains them, and a scan of all processes is too slow for each round. So write events say when a scan is
 //! due. Without write events, each cut that has changes ends with one.
 //!
-//! A file that such a process maps is read behind a *guard*: the sender notes its stamp, waits for the page faults in
-//! progress, and has the kernel write the dirty pages. Each later write then faults, and changes the stamp.
+//! A file that such a process maps is read behind a [guard](super::guards).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -18,7 +16,6 @@ use super::open_files::{self, Access, OpenFiles};
 use super::rest::Tick;
 use super::round::distribute;
 use super::source::Source;
-use super::writers::wait_for_calls;
 use super::{Sender, read_clock};
 use crate::error::CopyError;
 use crate::tree::Entry;
@@ -88,25 +85,6 @@ pub(super) struct ForeignFiles {
     files: BTreeMap<Inode, (Access, BTreeSet<u32>)>,
 }
 
-/// Makes each later write through a mapping change the stamp that `file` has. Returns false if that is not sure.
-pub(super) fn guard(file: &Entry, mappers: &BTreeSet<u32>) -> io::Result<bool> {
-    // A write in the tick of the stamp would leave it alone.
-    if !Tick::now().follows(file) && !Tick::wait_for_next().follows(file) {
-        return Ok(false);
-    }
-    // A fault sets the time before it makes its page writable.
-    if !wait_for_calls(&Vec::from_iter(mappers.iter().copied())) {
-        return Ok(false);
-    }
-
-    // Without the waits, the kernel skips a dirty page that is still being written. The mappers have their own
-    // descriptors, so they still hear of a disk's error.
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    let file = file.open_for_reading()?;
-    // SAFETY: the descriptor is open, and the call takes no pointer.
-    Ok(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0)
-}
-
 impl Sender {
     /// Replaces the foreign files by those of a scan that has begun at `since` or later. Returns the earlier ones.
     pub(super) fn scan_host(&mut self, since: Instant) -> Result<ForeignFiles, CopyError> {
@@ -120,15 +98,19 @@ impl Sender {
         let scan = HostScan::get(since).map_err(CopyError::Writers)?;
         let own = BTreeSet::from_iter(self.writers.list().map_err(CopyError::Writers)?);
         let mut foreign = ForeignFiles { scanned_at: Some(scan.began), files: BTreeMap::new() };
-        // A process that has exited since the scan writes no more, and may have been a container's.
-        let is_foreign = |pid: &u32| !own.contains(pid) && Path::new(&format!("/proc/{pid}")).exists();
-        for (pid, files) in scan.processes.iter().filter(|(pid, _)| is_foreign(pid)) {
+        for (pid, files) in scan.processes.iter().filter(|(pid, _)| !own.contains(pid)) {
+            // A process that has exited since the scan may have been a container's. Only its mappings count, because a
+            // child that has inherited one sends no event.
+            let has_exited = !Path::new(&format!("/proc/{pid}")).exists();
             let mut files = files.clone();
             for device in self.sources.iter().flat_map(|source| &source.devices) {
                 files.assume_device(*device);
             }
             for (inode, access) in files.access {
                 let access = if files.mapped_read_only.contains(&inode) { Access::Mapped } else { access };
+                if has_exited && access != Access::Mapped {
+                    continue;
+                }
                 let known = foreign.files.entry(inode).or_insert_with(|| (access, BTreeSet::new()));
                 known.0 = known.0.max(access);
                 known.1.insert(*pid);
@@ -219,14 +201,8 @@ impl Sender {
             }
         }
 
-        // The last reading of these files had no guard.
-        let new = guarded.keys().filter(|inode| !self.open_files.guarded.contains_key(inode)).copied().collect();
-        for source in &mut self.sources {
-            for (path, _) in source.index.find(&new) {
-                source.read_again(&path);
-            }
-        }
-        self.open_files.guarded = guarded;
+        self.guards.shared = self.foreign.files.keys().copied().collect();
+        self.set_foreign_guards(guarded);
     }
 
     /// The processes outside the containers that had a file of the copy open for writing.
@@ -240,34 +216,14 @@ impl Sender {
         self.writers.list_running().into_iter().chain(self.list_foreign_writers()).collect()
     }
 
-    /// Has the next round read each guarded file that has changed since it was read. Returns true if there is none.
-    pub(super) fn check_guards(&mut self) -> Result<bool, CopyError> {
-        #[cfg(test)]
-        if self.omission == Some(super::Omission::Guards) {
-            return Ok(true);
-        }
-        let has_failed = std::mem::take(&mut self.open_files.has_failed_guard);
-        let guarded: BTreeSet<Inode> = self.open_files.guarded.keys().copied().collect();
-        let mut have_held = true;
-        for source in &mut self.sources {
-            for (path, _) in source.index.find(&guarded) {
-                if has_failed || !source.has_rested(&source.open()?, &path, Tick::now())? {
-                    source.read_again(&path);
-                    have_held = false;
-                }
-            }
-        }
-        Ok(have_held)
-    }
-
     /// True if no known process outside the containers has written since the last round has read its files. The
     /// containers must still be held, because they may write to the same files.
     pub(super) fn have_foreign_files_rested(&mut self) -> Result<bool, CopyError> {
-        let mut have_rested = self.check_guards()?;
+        let mut have_rested = self.check_foreign_guards()?;
         let inodes: BTreeSet<Inode> = self.foreign.files.keys().copied().collect();
         for source in &mut self.sources {
             for (path, inode) in source.index.find(&inodes) {
-                let is_checked = self.open_files.guarded.contains_key(&inode) || source.is_sqlite_index(&path);
+                let is_checked = self.guards.is_foreign(inode) || source.is_sqlite_index(&path);
                 if !is_checked && !source.has_rested(&source.open()?, &path, Tick::now())? {
                     source.read_again(&path);
                     have_rested = false;
@@ -281,8 +237,7 @@ impl Sender {
     /// that has no guard.
     pub(super) fn has_unguarded_mapping(&mut self) -> bool {
         let mapped = self.tracker.iter().flat_map(|tracker| &tracker.unexplained);
-        let is_exposed =
-            |inode: &Inode| self.foreign.files.contains_key(inode) && !self.open_files.guarded.contains_key(inode);
+        let is_exposed = |inode: &Inode| self.foreign.files.contains_key(inode) && !self.guards.has_covered(*inode);
         let exposed = mapped.copied().filter(is_exposed).collect();
         self.sources
             .iter_mut()
@@ -305,7 +260,7 @@ impl Sender {
             let paths = source.visited.iter().filter(|path| !source.is_sqlite_index(path));
             inodes.extend(paths.filter_map(|path| Some(source.index.get(path)?.inode)));
         }
-        inodes.retain(|inode| !self.open_files.guarded.contains_key(inode));
+        inodes.retain(|inode| !self.guards.has_covered(*inode));
         inodes
     }
 
@@ -320,10 +275,17 @@ impl Sender {
         distribute(self.drain_events(&roots), &mut self.sources);
         let mut own = BTreeSet::from_iter(self.writers.list().map_err(CopyError::Writers)?);
         own.insert(std::process::id());
+        // A process that was held may have exited by now.
+        own.extend(&self.held.processes);
 
-        let closings = self.closings.iter().flatten().filter(|(.., pid)| !own.contains(pid));
-        let closed = closings.filter_map(|(root, path, _)| Some(self.sources[*root].index.get(path)?.inode));
-        let closed: BTreeSet<Inode> = closed.filter(|inode| files.contains(inode)).collect();
+        let mut closed = BTreeSet::new();
+        for (root, path, pid) in self.closings.iter().flatten().filter(|(.., pid)| !own.contains(pid)) {
+            let Some(copied) = self.sources[*root].index.get(path) else { continue };
+            // In an unprivileged LXC, fanotify names no process.
+            if files.contains(&copied.inode) && !(*pid == 0 && self.held.access.contains_key(&copied.inode)) {
+                closed.insert(copied.inode);
+            }
+        }
         if closed.is_empty() {
             return Ok(false);
         }

@@ -163,35 +163,34 @@ impl Sender {
     }
 
     pub(super) fn can_find_gaps(&mut self) -> Result<bool, CopyError> {
-        Ok(self.list_compared(&BTreeSet::new())?.is_some())
+        Ok(self.list_compared()?.is_some())
     }
 
     /// The files that each gap has to compare. None if a write could be unseen even so.
-    fn list_compared(&mut self, frozen: &BTreeSet<Inode>) -> Result<Option<Vec<Unseen>>, CopyError> {
+    fn list_compared(&mut self) -> Result<Option<Vec<Unseen>>, CopyError> {
         let Some(tracker) = self.tracker.as_ref().filter(|tracker| tracker.is_sure()) else { return Ok(None) };
-        let unseen = tracker.unseen.union(&tracker.earlier_unseen).filter(|inode| !frozen.contains(inode));
-        let SortedFiles { small, large } = self.sort_unseen(&unseen.copied().collect())?;
+        let unseen = &tracker.unseen | &tracker.earlier_unseen;
+        let SortedFiles { small, large } = self.sort_unseen(&unseen)?;
         Ok(large.is_empty().then_some(small))
     }
 
-    /// Makes rounds until one leaves nothing to send. `frozen` has the mapped files that were read in this freeze.
-    pub(super) fn search_gap(&mut self, budget: &Budget, mut frozen: BTreeSet<Inode>) -> Result<Search, CopyError> {
+    /// Makes rounds until one leaves nothing to send.
+    pub(super) fn search_gap(&mut self, budget: &Budget) -> Result<Search, CopyError> {
         let began = Instant::now();
         self.sources.iter_mut().for_each(Source::recall_deferred);
         for count in 0..=budget.rounds {
             let roots = self.wait_for_visited()?;
-            let Some(compared) = self.list_compared(&frozen)? else { return Ok(Search::Blind) };
+            let Some(compared) = self.list_compared()? else { return Ok(Search::Blind) };
             self.compare_unseen(&compared, &roots)?;
             self.check_guards()?;
             let unseen = self.collect_hints(&roots);
-            frozen.retain(|inode| !unseen.contains(inode));
             if !self.tracker.as_ref().is_some_and(Tracker::is_sure) {
                 return Ok(Search::Blind);
             }
             if !self.sources.iter().any(Source::has_work) {
                 return Ok(Search::Found);
             }
-            if !unseen.is_empty() && self.list_compared(&frozen)?.is_none() {
+            if !unseen.is_empty() && self.list_compared()?.is_none() {
                 return Ok(Search::Blind);
             }
 

@@ -24,16 +24,15 @@ pub(super) enum Access {
 /// The regular files that processes can write to.
 #[derive(Clone, Default)]
 pub(super) struct OpenFiles {
+    /// The processes that were scanned.
+    pub(super) processes: Vec<u32>,
     pub(super) access: BTreeMap<Inode, Access>,
     /// The files with a shared mapping that `mprotect` may make writable.
     pub(super) mapped_read_only: BTreeSet<Inode>,
     /// The processes that have each file mapped for writing.
     pub(super) mappers: BTreeMap<Inode, BTreeSet<u32>>,
-    /// The files that processes outside the containers may have mapped, with those processes. Each is read behind a
-    /// [guard](super::foreign), so that its stamp shows any later write.
-    pub(super) guarded: BTreeMap<Inode, BTreeSet<u32>>,
-    /// True if a round has read one of `guarded` although its guard has failed.
-    pub(super) has_failed_guard: bool,
+    /// The files that are open for direct I/O, whether they are mapped or not.
+    direct: BTreeSet<Inode>,
     /// The mappings that only `/proc/PID/maps` has named: the process, the inode's number, and whether it is writable.
     unresolved: BTreeSet<(u32, u64, bool)>,
 }
@@ -42,6 +41,14 @@ impl OpenFiles {
     pub(super) fn add(&mut self, inode: Inode, access: Access) {
         let known = self.access.entry(inode).or_insert(access);
         *known = access.max(*known);
+        if access == Access::Direct {
+            self.direct.insert(inode);
+        }
+    }
+
+    /// Counts a mapped file as merely open, because a [guard](super::guards) shows the writes through its mappings.
+    pub(super) fn disregard_mapping(&mut self, inode: Inode) {
+        self.access.insert(inode, if self.direct.contains(&inode) { Access::Direct } else { Access::Buffered });
     }
 
     fn add_mapping(&mut self, pid: u32, file: Identity, is_writable: bool) {
@@ -73,7 +80,7 @@ impl OpenFiles {
 
 /// Fails if the agent may not look into one of the processes. A process that has exited has no files.
 pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
-    let mut found = OpenFiles::default();
+    let mut found = OpenFiles { processes: pids.to_vec(), ..OpenFiles::default() };
     for pid in pids {
         let Some((thread, maps)) = read_maps(*pid)? else { continue };
         add_descriptors(&mut found, thread);

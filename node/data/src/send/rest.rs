@@ -3,15 +3,17 @@
 //!
 //! The round looks at each entry that has had an event or is open for writing. A change that begins later gives its
 //! entry a later time, and one that began earlier holds a lock for which the round waits. So if no such entry has a
-//! later time afterwards, the round has read what a freeze would have shown it.
+//! later time afterwards, the round has read what a freeze would have shown it. A [halt](super::halt) is the same round
+//! with another witness: the scheduler instead of the times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Sender;
 use super::gaps::Tracker;
+use super::halt::RunTimes;
 use super::index::{Inode, inode_of};
 use super::open_files::Access;
 use super::round::{Pace, distribute};
@@ -25,10 +27,6 @@ use crate::tree::{Entry, changed_at, stamp_of, walk};
 
 /// A search begins no further round after this time.
 const SEARCH: Duration = Duration::from_millis(250);
-/// The most files that each round looks at, because a writer has opened them right after an earlier one.
-const MAX_REOPENED: usize = 1_024;
-/// The most entries that a rest walks although it has events. Two walks have to fit into one hold.
-const MAX_WALKED: usize = 20_000;
 const TICK_POLL: Duration = Duration::from_micros(500);
 
 /// A moment on the clock that gives files their times. That clock advances every 1 to 10 ms.
@@ -58,11 +56,21 @@ impl Tick {
     }
 }
 
+/// The evidence that the containers have changed nothing during a round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Witness {
+    /// The stamps and the write events of the files.
+    Files,
+    /// The processor time of the threads.
+    Scheduler,
+}
+
 /// A round during which none of its entries has changed.
 pub(super) struct Rest {
+    pub(super) witness: Witness,
     /// The small mapped files, with their blocks from before the round.
     mapped: BTreeMap<Unseen, Vec<Block>>,
-    /// The entries that the round has looked at. None if it has walked all.
+    /// The entries that the round has looked at. None if they include each file that a writer may be closing.
     inspected: Option<BTreeSet<Inode>>,
 }
 
@@ -123,10 +131,9 @@ impl Source {
 }
 
 impl Sender {
-    /// Waits for a pause of the writers, and makes a round in it. None if they disturb each round.
+    /// Waits for a pause of the writes, and makes a round in it. None if the writers disturb each round.
     pub(super) fn seek_rest(&mut self, deadline: Instant, uses_clones: bool) -> Result<Option<Rest>, CopyError> {
         let last_start = deadline.min(Instant::now() + SEARCH);
-        let walks = self.must_walk();
         while Instant::now() < last_start {
             let roots = self.wait_for_visited()?;
             distribute(self.drain_events(&roots), &mut self.sources);
@@ -138,46 +145,90 @@ impl Sender {
             }
 
             let began = (SystemTime::now(), Instant::now());
-            self.closings = Some(Vec::new());
-            self.scan_open_files()?;
-            for source in &mut self.sources {
-                source.discard_clones();
-                for followed in source.followed.values_mut() {
-                    followed.read_again_if_in_doubt();
-                }
-                for (path, _) in source.index.find(&self.reopened) {
-                    source.add_hint(path, Hint::Touched);
-                }
-                if walks {
-                    source.add_hint(PathBuf::new(), Hint::Tree);
-                }
-            }
+            let knows_all_files = self.hint_at_open_files()?;
             if !self.run_round(Pace::Held(deadline), uses_clones)? {
                 return Ok(None);
             }
 
-            if self.has_round_rested(since, walks)?
+            if self.has_round_rested(since, self.watcher.is_none())?
                 && !has_clock_gone_back(began)
                 && self.list_mappings()?.is_some_and(|files| files.iter().all(|file| mapped.contains_key(file)))
             {
-                let visited = self.sources.iter().flat_map(|it| it.visited.iter().filter_map(|at| it.index.get(at)));
-                let inspected = (!walks).then(|| visited.map(|copied| copied.inode).collect());
-                return Ok(Some(Rest { mapped, inspected }));
+                let inspected = (!knows_all_files).then(|| self.list_inspected());
+                return Ok(Some(Rest { witness: Witness::Files, mapped, inspected }));
             }
         }
         Ok(None)
     }
 
-    /// True if the next rest has to look at all entries. A writer that moves on to another file after each hold would
-    /// otherwise always seem to be [overlooked](Self::has_overlooked_writer).
-    fn must_walk(&self) -> bool {
-        #[cfg(test)]
-        if self.always_walks {
-            return true;
+    /// Waits until no thread of the writers runs, and makes a round then. None if one runs beside each round.
+    pub(super) fn seek_halt(&mut self, deadline: Instant, uses_clones: bool) -> Result<Option<Rest>, CopyError> {
+        let last_start = deadline.min(Instant::now() + SEARCH);
+        while Instant::now() < last_start {
+            let roots = self.wait_for_visited()?;
+            distribute(self.drain_events(&roots), &mut self.sources);
+            let times = RunTimes::read(&self.list_halted());
+            // A throttled thread looks like a running one, until a tick has passed.
+            if !times.are_asleep() {
+                Tick::wait_for_next();
+                if RunTimes::read(&self.list_halted()) != times {
+                    continue;
+                }
+            }
+
+            let knows_all_files = self.hint_at_open_files()?;
+            if !self.run_round(Pace::Halted(deadline), uses_clones)? {
+                return Ok(None);
+            }
+
+            if self.has_halted(&times)? {
+                let inspected = (!knows_all_files).then(|| self.list_inspected());
+                return Ok(Some(Rest { witness: Witness::Scheduler, mapped: BTreeMap::new(), inspected }));
+            }
         }
-        self.watcher.is_none()
-            || (self.has_overlooked
-                && self.sources.iter().map(|it| it.index.count_entries()).sum::<usize>() <= MAX_WALKED)
+        Ok(None)
+    }
+
+    fn has_halted(&mut self, times: &RunTimes) -> Result<bool, CopyError> {
+        #[cfg(test)]
+        if self.omission == Some(super::Omission::SecondLook) {
+            return Ok(true);
+        }
+        Ok(times.have_stood_still() && times.covers(&self.list_halted()) && self.has_no_events()?)
+    }
+
+    /// The processes that must not run during a halt. Those outside the containers may, if stamps show their writes.
+    fn list_halted(&mut self) -> Vec<u32> {
+        if self.has_reliable_stamps() { self.writers.list_running() } else { self.list_running() }
+    }
+
+    pub(super) fn has_reliable_stamps(&self) -> bool {
+        self.sources.iter().all(|source| source.file_system.has_reliable_stamps())
+    }
+
+    /// Has the next round look at each file that can change without an event. Returns false if a file that a writer is
+    /// closing may be missing.
+    fn hint_at_open_files(&mut self) -> Result<bool, CopyError> {
+        self.closings = Some(Vec::new());
+        self.scan_open_files()?;
+        self.held = self.open_files.clone();
+        let recent = self.list_recent_files()?;
+        for source in &mut self.sources {
+            source.discard_clones();
+            for followed in source.followed.values_mut() {
+                followed.read_again_if_in_doubt();
+            }
+            for (path, _) in recent.iter().flat_map(|recent| source.index.find(recent)).collect::<Vec<_>>() {
+                source.add_hint(path, Hint::Touched);
+            }
+        }
+        // Without fanotify, each round walks all entries.
+        Ok(recent.is_some() || self.watcher.is_none())
+    }
+
+    fn list_inspected(&self) -> BTreeSet<Inode> {
+        let visited = self.sources.iter().flat_map(|it| it.visited.iter().filter_map(|path| it.index.get(path)));
+        visited.map(|copied| copied.inode).collect()
     }
 
     fn has_round_rested(&mut self, since: Tick, has_walked: bool) -> Result<bool, CopyError> {
@@ -196,7 +247,11 @@ impl Sender {
         if !self.sort_unseen(&mapped)?.large.is_empty() {
             return Ok(false);
         }
+        self.has_no_events()
+    }
 
+    /// True if fanotify has reported no change since the last round.
+    fn has_no_events(&mut self) -> Result<bool, CopyError> {
         if self.watcher.as_ref().is_some_and(Watcher::has_events) {
             let roots: Vec<Entry> = self.sources.iter().map(Source::open).collect::<Result<_, _>>()?;
             distribute(self.drain_events(&roots), &mut self.sources);
@@ -209,8 +264,7 @@ impl Sender {
 
     /// The files that running writers can change through a mapping. None if a writable one is too large to compare.
     fn list_mappings(&mut self) -> Result<Option<Vec<Unseen>>, CopyError> {
-        let writable = &self.open_files.list_from(Access::Mapped) - &self.list_frozen_mappings();
-        let mut files = self.sort_unseen(&writable)?;
+        let mut files = self.sort_unseen(&self.open_files.list_from(Access::Mapped))?;
         files.small.extend(self.sort_unseen(&self.open_files.mapped_read_only.clone())?.small);
         Ok(files.large.is_empty().then_some(files.small))
     }
@@ -258,20 +312,15 @@ impl Sender {
             candidates.extend(found.into_iter().map(|(path, _)| (source.number, path)));
         }
 
-        if self.reopened.len() > MAX_REOPENED {
-            self.reopened.clear();
-        }
-        let mut has_overlooked = false;
         for (root, path) in candidates {
             if let Some(inode) = self.sources[root].find_changed(&roots[root], &path)?
                 && !inspected.contains(&inode)
             {
-                self.reopened.insert(inode);
-                has_overlooked = true;
+                self.has_overlooked = true;
+                return Ok(true);
             }
         }
-        self.has_overlooked |= has_overlooked;
-        Ok(has_overlooked)
+        Ok(false)
     }
 }
 

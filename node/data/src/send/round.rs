@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Progress;
+use super::guards::Guards;
 use super::index::{Inode, inode_of};
 use super::open_files::{Access, OpenFiles};
+use super::recent::RecentFiles;
 use super::recorder::Recorder;
 use super::resume::ResumeLog;
 use super::source::Source;
@@ -29,6 +31,8 @@ pub(super) enum Pace {
     Free,
     /// It only fills the spool, until this deadline. Writers may run.
     Held(Instant),
+    /// It only fills the spool, until this deadline. It counts only if no container has run, and one may hold a lock.
+    Halted(Instant),
     /// It only fills the spool, until this deadline. No writer runs, so none holds a lock.
     Frozen(Instant),
 }
@@ -37,12 +41,17 @@ impl Pace {
     pub(super) const fn deadline(self) -> Option<Instant> {
         match self {
             Self::Free => None,
-            Self::Held(deadline) | Self::Frozen(deadline) => Some(deadline),
+            Self::Held(deadline) | Self::Halted(deadline) | Self::Frozen(deadline) => Some(deadline),
         }
     }
 
     pub(super) const fn is_frozen(self) -> bool {
         matches!(self, Self::Frozen(_))
+    }
+
+    /// True if no container runs beside a round that counts.
+    pub(super) const fn is_still(self) -> bool {
+        matches!(self, Self::Halted(_) | Self::Frozen(_))
     }
 }
 
@@ -71,6 +80,8 @@ pub(super) struct Round<'a> {
     /// The number of entries and blocks from which a folder is renamed in the copy.
     pub(super) renames_from: u64,
     pub(super) open_files: &'a mut OpenFiles,
+    pub(super) guards: &'a mut Guards,
+    pub(super) recent: &'a mut Option<RecentFiles>,
     /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
     pub(super) began: SystemTime,
     pub(super) selected: Option<usize>,

@@ -161,7 +161,7 @@ impl Sender {
     /// Sends what has changed. Returns true if the receiver's journal then ends with a gap or a cut.
     pub(crate) fn seek_gap(&mut self) -> Result<bool, CopyError> {
         let began = Instant::now();
-        let search = if self.has_tail() { self.search_gap(&ATTEMPT, [].into())? } else { Search::Blind };
+        let search = if self.has_tail() { self.search_gap(&ATTEMPT)? } else { Search::Blind };
         // A change that a check has found, and that no event explains, may be a missed write.
         let is_suspect = search == Search::Found && self.sources.iter().any(|source| !source.suspects.is_empty());
         let must_stop = search == Search::Blind || is_suspect || self.sources.iter().any(Source::has_unsent_links);
@@ -226,6 +226,11 @@ impl Sender {
             let path = file.label(&self.sources);
             let is_direct = self.open_files.access.get(&file.inode) == Some(&Access::Direct);
             return Ok(Some(if is_direct { Obstacle::Direct(path) } else { Obstacle::Mapped(path) }));
+        }
+        // Each gap would have to wait for the disk.
+        let guarded = self.sort_unseen(&self.guards.list_own())?;
+        if let Some(file) = guarded.large.last().or_else(|| guarded.small.last()) {
+            return Ok(Some(Obstacle::Mapped(file.label(&self.sources))));
         }
         // The receiver takes no gap before the first cut of its stream.
         if earlier.is_none() && cut.moment.is_none() {

@@ -97,14 +97,4 @@ impl Sender {
         }
         Ok(sorted)
     }
-
-    /// The files that only frozen processes have mapped for writing, by the last scan.
-    pub(super) fn list_frozen_mappings(&mut self) -> BTreeSet<Inode> {
-        // A process that has exited since the scan is in neither list.
-        let running = BTreeSet::from_iter(self.writers.list_running());
-        let all = BTreeSet::from_iter(self.writers.list().unwrap_or_default());
-        let frozen = &all - &running;
-        let mapped = self.open_files.mappers.iter().filter(|(_, pids)| pids.is_subset(&frozen));
-        mapped.map(|(inode, _)| *inode).collect()
-    }
 }

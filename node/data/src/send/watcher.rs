@@ -19,6 +19,7 @@ use crate::tree::{Entry, remove_below};
 const REPLACED: u64 = libc::FAN_CREATE | libc::FAN_DELETE | libc::FAN_MOVED_FROM | libc::FAN_MOVED_TO;
 const WRITTEN: u64 = libc::FAN_MODIFY | libc::FAN_CLOSE_WRITE;
 const EVENTS: u64 = REPLACED | WRITTEN | libc::FAN_ATTRIB | libc::FAN_ONDIR | libc::FAN_EVENT_ON_CHILD;
+const OPENINGS: u64 = libc::FAN_OPEN | libc::FAN_EVENT_ON_CHILD;
 /// The sizes of `fanotify_event_metadata`, of the id of a file system, and of `file_handle` without its bytes.
 const METADATA: usize = 24;
 const FSID: usize = 8;
@@ -69,6 +70,8 @@ struct Queue {
 pub(super) struct Watcher {
     /// The queue of each device.
     queues: BTreeMap<u64, Queue>,
+    /// The queue of each device for the openings of files, if those are watched. They are no changes.
+    openings: Option<BTreeMap<u64, Queue>>,
     folders: BTreeMap<Handle, (usize, PathBuf)>,
     /// The handles of each root's folders.
     handles: BTreeMap<usize, BTreeMap<PathBuf, Handle>>,
@@ -103,26 +106,55 @@ impl Queue {
     }
 }
 
+/// Has the queue of a folder's device report these events of its entries.
+fn mark(queues: &mut BTreeMap<u64, Queue>, root: usize, folder: &Entry, events: u64) -> io::Result<()> {
+    let queue = match queues.entry(folder.metadata.dev()) {
+        btree_map::Entry::Occupied(known) => known.into_mut(),
+        btree_map::Entry::Vacant(new) => new.insert(Queue::open(root, folder)?),
+    };
+    // The number of a deleted subvolume's device can return on another file system.
+    queue.root = root;
+    let queue = queue.file.as_raw_fd();
+    let folder = folder.open_for_reading()?;
+    // SAFETY: both descriptors are open, and the path may be null.
+    if unsafe { libc::fanotify_mark(queue, libc::FAN_MARK_ADD, events, folder.as_raw_fd(), std::ptr::null()) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
+}
+
 impl Watcher {
     /// Watches the entries of a folder. Before Linux 6.8, that fails in a Btrfs subvolume.
     pub(super) fn add(&mut self, root: usize, path: &Path, folder: &Entry) -> io::Result<()> {
-        let queue = match self.queues.entry(folder.metadata.dev()) {
-            btree_map::Entry::Occupied(known) => known.into_mut(),
-            btree_map::Entry::Vacant(new) => new.insert(Queue::open(root, folder)?),
-        };
-        // The number of a deleted subvolume's device can return on another file system.
-        queue.root = root;
-        let queue = queue.file.as_raw_fd();
-        let folder = folder.open_for_reading()?;
-        // SAFETY: both descriptors are open, and the path may be null.
-        if unsafe { libc::fanotify_mark(queue, libc::FAN_MARK_ADD, EVENTS, folder.as_raw_fd(), std::ptr::null()) } < 0 {
-            return Err(io::Error::last_os_error());
+        mark(&mut self.queues, root, folder, EVENTS)?;
+        if let Some(openings) = &mut self.openings
+            && mark(openings, root, folder, OPENINGS).is_err()
+        {
+            self.openings = None;
         }
+
+        let folder = folder.open_for_reading()?;
         let handle = read_handle(&folder)?;
         if let Some(old) = self.handles.entry(root).or_default().insert(path.to_owned(), handle.clone()) {
             self.forget_handle(&old, root, path);
         }
         self.folders.insert(handle, (root, path.to_owned()));
+        Ok(())
+    }
+
+    /// Has the kernel report each opening of a file from now on. A folder that has been renamed meanwhile is watched
+    /// once a round has found it.
+    pub(super) fn watch_openings(&mut self, roots: &[Entry]) -> io::Result<()> {
+        let mut openings = BTreeMap::new();
+        for (root, folders) in &self.handles {
+            for path in folders.keys() {
+                let found = roots[*root].find(path, Path::new("")).map_err(io::Error::other)?;
+                if let Some(folder) = found.filter(|entry| entry.metadata.is_dir()) {
+                    mark(&mut openings, *root, &folder, OPENINGS)?;
+                }
+            }
+        }
+        self.openings = Some(openings);
         Ok(())
     }
 
@@ -157,8 +189,17 @@ impl Watcher {
 
     /// Takes all events that have been queued before this call.
     pub(super) fn drain(&mut self, roots: &[Entry]) -> io::Result<Events> {
+        self.drain_queues(&self.queues, roots)
+    }
+
+    /// Takes the files that other processes have opened. Fails if openings are not watched.
+    pub(super) fn drain_openings(&self, roots: &[Entry]) -> io::Result<Events> {
+        self.drain_queues(self.openings.as_ref().ok_or(io::ErrorKind::Unsupported)?, roots)
+    }
+
+    fn drain_queues(&self, queues: &BTreeMap<u64, Queue>, roots: &[Entry]) -> io::Result<Events> {
         let mut events = Events::default();
-        for (device, queue) in &self.queues {
+        for (device, queue) in queues {
             let mount = roots[queue.root].open_for_reading()?;
             for (handle, hint) in self.read_queue(&queue.file, &mut events)? {
                 if let Some(decoder) = queue.decoder {
@@ -199,6 +240,11 @@ impl Watcher {
     fn parse(&self, event: &[u8], events: &mut Events, files: &mut BTreeMap<Handle, Hint>) -> Option<()> {
         let mask = u64::from_ne_bytes(*event.get(8..)?.first_chunk()?);
         events.has_overflowed |= mask & libc::FAN_Q_OVERFLOW != 0;
+        let pid = u32::from_ne_bytes(*event.get(20..)?.first_chunk()?);
+        if mask == libc::FAN_OPEN && pid == std::process::id() {
+            return Some(());
+        }
+
         let change = if mask & WRITTEN == 0 { Hint::Touched } else { Hint::Written };
         let mut records = event.get(METADATA..)?;
         while let Some(&[kind, _, size_low, size_high]) = records.first_chunk() {
@@ -214,7 +260,6 @@ impl Watcher {
                     events.named.push((*root, folder.clone(), Hint::Touched));
                 }
                 if mask & libc::FAN_CLOSE_WRITE != 0 {
-                    let pid = u32::from_ne_bytes(*event.get(20..)?.first_chunk()?);
                     events.closed.push((*root, folder.join(OsStr::from_bytes(name)), pid));
                 }
                 if !matches!(name, b"" | b".") {

@@ -1,6 +1,5 @@
 //! The processes that write to the data, and the ways to keep them from that for a moment.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -10,16 +9,14 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 const CALL_POLL: Duration = Duration::from_millis(1);
 
 /// The restraint on the writers during one attempt at a cut.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hold {
     /// They run freely.
     Nobody,
     /// They get next to no processor time. That interrupts no system call, and proves nothing.
     Throttle,
-    /// The containers of these processes are frozen, and the others are throttled.
-    Freeze(BTreeSet<u32>),
-    /// All are frozen.
-    FreezeAll,
+    /// They are frozen, which interrupts their system calls as a signal does.
+    Freeze,
 }
 
 /// The processes that write to the data.
@@ -38,7 +35,7 @@ pub trait Writers: Send {
     ///
     /// # Errors
     /// They cannot be held.
-    fn hold(&mut self, hold: &Hold, limit: Duration) -> io::Result<Option<Instant>>;
+    fn hold(&mut self, hold: Hold, limit: Duration) -> io::Result<Option<Instant>>;
 
     /// Ends the hold. Returns true if no frozen writer has run, and no writer has started, since [`Self::hold`].
     fn release(&mut self) -> bool;
@@ -76,12 +73,22 @@ impl Work {
 /// Waits until each thread of these processes has left the system call that it is in. So each change that has begun has
 /// ended, and has sent its event. Returns false if that takes too long.
 pub(super) fn wait_for_calls(pids: &[u32]) -> bool {
-    let deadline = Instant::now() + CALL_LIMIT;
-    let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten());
-    let mut busy: Vec<(PathBuf, Work)> = threads.filter_map(|it| Some((it.path(), Work::read(&it.path())?))).collect();
+    wait_for_threads(list_threads(pids), CALL_LIMIT).is_empty()
+}
+
+/// Waits until each thread has left the system call that it is in. Returns those that have not after `limit`.
+pub(super) fn wait_for_threads(threads: impl IntoIterator<Item = PathBuf>, limit: Duration) -> Vec<PathBuf> {
+    let deadline = Instant::now() + limit;
+    let mut busy: Vec<(Work, PathBuf)> = threads.into_iter().filter_map(|it| Some((Work::read(&it)?, it))).collect();
     while !busy.is_empty() && Instant::now() < deadline {
         std::thread::sleep(CALL_POLL);
-        busy.retain(|(thread, earlier)| Work::read(thread).is_some_and(|work| !work.exceeds(earlier)));
+        busy.retain(|(earlier, thread)| Work::read(thread).is_some_and(|work| !work.exceeds(earlier)));
     }
-    busy.is_empty()
+    busy.into_iter().map(|(_, thread)| thread).collect()
+}
+
+/// The folders in `/proc` of the threads of these processes.
+pub(super) fn list_threads(pids: &[u32]) -> impl Iterator<Item = PathBuf> {
+    let folders = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
+    folders.flatten().flatten().map(|thread| thread.path())
 }

@@ -112,14 +112,14 @@ impl Writers for Process {
         own.into_iter().chain(self.has_bystander.then_some(NO_PROCESS)).collect()
     }
 
-    fn hold(&mut self, hold: &Hold, limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, hold: Hold, limit: Duration) -> io::Result<Option<Instant>> {
         self.grant_steps()?;
         let began = Instant::now();
         match hold {
             _ if self.is_foreign => return Ok(Some(began)),
             Hold::Nobody => return Ok((!self.is_restless).then_some(began)),
             Hold::Throttle => return self.throttle(limit).map(|()| Some(began)),
-            Hold::Freeze(_) | Hold::FreezeAll => self.is_frozen = self.is_consistent,
+            Hold::Freeze => self.is_frozen = self.is_consistent,
         }
         self.group.set_frozen(self.is_frozen)?;
         while self.is_frozen && !self.group.is_frozen()? {
@@ -314,6 +314,8 @@ fn thousand_cuts_by_write_events_are_states_that_existed() {
 #[ignore = "takes minutes in an emulator"]
 fn cuts_without_a_freeze_are_states_that_existed() {
     for proof in [Proof::Gap, Proof::Rest] {
+        unfrozen::assert_right_cuts_of(&mut Hosts::new(), proof, unfrozen::Setting::RestlessGuarded, 25);
+        unfrozen::assert_right_cuts_of(&mut Hosts::new(), proof, unfrozen::Setting::Guarded, 100);
         unfrozen::assert_right_cuts_of(&mut Hosts::new(), proof, unfrozen::Setting::Plain, 100);
         unfrozen::assert_right_cuts_of(&mut Hosts::new(), proof, unfrozen::Setting::Restless, 25);
     }

@@ -19,6 +19,9 @@ fn run(command: &mut Command) {
 
 pub(super) fn mount_new(folder: &Path, kind: &str) {
     mount_tmpfs(folder, c"");
+    if kind == "tmpfs" {
+        return;
+    }
     let image = folder.join("image");
     File::create(&image).unwrap().set_len(512 << 20).unwrap();
     run(Command::new(format!("mkfs.{kind}")).arg(&image));
@@ -259,7 +262,7 @@ impl Writers for SlowToFreeze {
         Vec::new()
     }
 
-    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, _hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now() - FREEZE_LIMIT + Duration::from_millis(2)))
     }
 
@@ -294,7 +297,7 @@ impl Writers for Unfreezable {
         Vec::new()
     }
 
-    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, _hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now()))
     }
 

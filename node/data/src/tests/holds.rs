@@ -21,12 +21,12 @@ impl<F: FnMut(Option<&Hold>) + Send> Writers for Scripted<F> {
     }
 
     fn list_running(&mut self) -> Vec<u32> {
-        if matches!(self.hold, Some(Hold::Freeze(_) | Hold::FreezeAll)) { Vec::new() } else { vec![std::process::id()] }
+        if matches!(self.hold, Some(Hold::Freeze)) { Vec::new() } else { vec![std::process::id()] }
     }
 
-    fn hold(&mut self, hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
-        self.holds.lock().push(hold.clone());
-        self.hold = Some(hold.clone());
+    fn hold(&mut self, hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+        self.holds.lock().push(hold);
+        self.hold = Some(hold);
         Ok(Some(Instant::now()))
     }
 
@@ -65,20 +65,24 @@ fn writer_that_never_pauses_is_throttled_and_not_frozen() {
 }
 
 #[test]
-fn writer_that_no_throttle_stops_is_frozen_only_once_the_patience_is_over() {
-    with_file_system("writer_that_no_throttle_stops_is_frozen_only_once_the_patience_is_over", "btrfs", |hosts| {
+fn writer_that_no_throttle_stops_is_frozen_only_if_allowed_and_overdue() {
+    with_file_system("writer_that_no_throttle_stops_is_frozen_only_if_allowed_and_overdue", "btrfs", |hosts| {
         let mut log = File::create(hosts.path("original/log")).unwrap();
         let (mut sender, holds) = connect(hosts, move |hold| {
-            if hold != Some(&Hold::FreezeAll) {
+            if hold != Some(&Hold::Freeze) {
                 log.write_all(b"row").unwrap();
             }
         });
+        sender.may_freeze = true;
         for _ in 0..4 {
             assert_eq!(sender.cut().unwrap().moment, None);
         }
-        assert!(!holds.lock().contains(&Hold::FreezeAll));
-
+        sender.may_freeze = false;
         sender.patience = Duration::ZERO;
+        assert_eq!(sender.cut().unwrap().hindrance, Some(Hindrance::Containers));
+        assert!(!holds.lock().contains(&Hold::Freeze));
+
+        sender.may_freeze = true;
         assert_eq!(make_cut(&mut sender).proof, Some(Proof::Standstill));
         hosts.assert_same();
         assert_eq!(
@@ -94,11 +98,12 @@ fn writer_that_was_frozen_once_is_throttled_again_for_the_next_cut() {
         let mut log = File::create(hosts.path("original/log")).unwrap();
         let mut was_frozen = false;
         let (mut sender, _) = connect(hosts, move |hold| {
-            was_frozen |= hold == Some(&Hold::FreezeAll);
-            if hold != Some(&Hold::FreezeAll) && !(was_frozen && hold == Some(&Hold::Throttle)) {
+            was_frozen |= hold == Some(&Hold::Freeze);
+            if hold != Some(&Hold::Freeze) && !(was_frozen && hold == Some(&Hold::Throttle)) {
                 log.write_all(b"row").unwrap();
             }
         });
+        sender.may_freeze = true;
         sender.patience = Duration::ZERO;
         assert_eq!(make_cut(&mut sender).proof, Some(Proof::Standstill));
 
@@ -110,7 +115,7 @@ fn writer_that_was_frozen_once_is_throttled_again_for_the_next_cut() {
 #[test]
 fn writer_that_moves_on_to_another_file_after_each_throttle_gets_a_rest() {
     with_file_system("writer_that_moves_on_to_another_file_after_each_throttle_gets_a_rest", "btrfs", |hosts| {
-        let paths: Vec<PathBuf> = (0..2_000).map(|number| hosts.path(&format!("original/{number}"))).collect();
+        let paths: Vec<PathBuf> = (0..25_000).map(|number| hosts.path(&format!("original/{number}"))).collect();
         for path in &paths {
             fs::write(path, "").unwrap();
         }
@@ -128,18 +133,38 @@ fn writer_that_moves_on_to_another_file_after_each_throttle_gets_a_rest() {
 }
 
 #[test]
-fn mapping_gets_its_own_process_frozen_only_if_it_is_large() {
-    with_file_system("mapping_gets_its_own_process_frozen_only_if_it_is_large", "ext4", |hosts| {
-        let (mut sender, holds) = connect(hosts, |_| {});
-        let _small = MappedFile::new(&write_blocks(&hosts.path("original/tc.log"), 3));
-        make_cut(&mut sender);
-        assert_eq!(read_freeze_cause(hosts, &mut sender), None);
+fn large_mapped_file_is_copied_without_a_freeze() {
+    for kind in ["ext4", "xfs", "btrfs"] {
+        with_file_system("large_mapped_file_is_copied_without_a_freeze", kind, |hosts| {
+            let mut mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 600));
+            let (mut sender, holds) = connect(hosts, |_| {});
+            sender.may_freeze = true;
+            for count in 0..10_u64 {
+                mapped.write(count % 2 * 301 * BLOCK, &count.to_ne_bytes());
+                make_cut(&mut sender);
+                hosts.assert_same();
+            }
+            assert!(!holds.lock().contains(&Hold::Freeze));
+        });
+    }
+}
 
-        let _large = MappedFile::new(&write_blocks(&hosts.path("original/table"), 600));
-        make_cut(&mut sender);
-        assert_eq!(holds.lock().last(), Some(&Hold::Freeze([std::process::id()].into())));
-        assert!(read_freeze_cause(hosts, &mut sender).unwrap().ends_with("table\" for writing"));
-    });
+#[test]
+fn write_events_name_the_written_pages_of_a_large_mapped_file() {
+    for kind in ["ext4", "xfs"] {
+        with_file_system("write_events_name_the_written_pages_of_a_large_mapped_file", kind, |hosts| {
+            let mut mapped = MappedFile::new(&write_blocks(&hosts.path("original/table"), 600));
+            let (mut sender, _) = connect(hosts, |_| {});
+            // Other tests can make the kernel lose events.
+            let is_followed = (0..200_u64).any(|count| {
+                mapped.write(301 * BLOCK, &count.to_ne_bytes());
+                make_cut(&mut sender);
+                hosts.progress.reads_by_range.load(Ordering::Relaxed) > 3
+            });
+            assert!(is_followed, "{kind}");
+            hosts.assert_same();
+        });
+    }
 }
 
 #[test]
@@ -156,6 +181,16 @@ fn small_mapped_file_that_keeps_changing_is_not_at_rest() {
         // Neither an event nor a stamp shows these writes.
         sender.omission = Some(Omission::Mappings);
         assert_eq!(make_cut(&mut sender).proof, Some(Proof::Rest));
+    });
+}
+
+#[test]
+fn mapped_file_on_tmpfs_gets_no_cut_while_a_thread_of_its_writer_runs() {
+    with_file_system("mapped_file_on_tmpfs_gets_no_cut_while_a_thread_of_its_writer_runs", "tmpfs", |hosts| {
+        let mut mapped = MappedFile::new(&write_blocks(&hosts.path("original/counter"), 1));
+        // Neither an event nor a stamp shows these writes. The sender's own thread makes them.
+        let (mut sender, _) = connect(hosts, move |_| mapped.write(0, b"same"));
+        assert_eq!(sender.cut().unwrap().moment, None);
     });
 }
 
@@ -184,7 +219,7 @@ impl Writers for Closing {
         vec![NO_PROCESS]
     }
 
-    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, _hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now()))
     }
 

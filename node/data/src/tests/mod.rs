@@ -104,7 +104,7 @@ impl Writers for Idle {
         Vec::new()
     }
 
-    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, _hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         Ok(Some(Instant::now()))
     }
 

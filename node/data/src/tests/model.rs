@@ -83,7 +83,7 @@ impl Writers for Load {
         Vec::new()
     }
 
-    fn hold(&mut self, _hold: &Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, _hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
         let mut state = self.state.lock();
         *state = LoadState { is_frozen: true, frozen: describe(&self.root), freezes: state.freezes + 1 };
         // Each other freeze ends somewhere in its round.

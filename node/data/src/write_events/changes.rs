@@ -39,6 +39,13 @@ impl Changes {
         }
     }
 
+    pub(super) fn absorb(&mut self, other: Self) {
+        let changes = other.ranges.into_iter().map(Change::Write).chain(other.freed_from.map(Change::FreeFrom));
+        for change in changes.chain(other.is_unknown.then_some(Change::Unknown)) {
+            self.add(change);
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.ranges.is_empty() && self.freed_from.is_none() && !self.is_unknown
     }

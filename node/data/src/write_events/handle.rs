@@ -56,6 +56,8 @@ impl Handle {
 #[derive(Debug)]
 pub(super) struct Follower {
     subscription: Subscription,
+    /// Set if writes through mappings are followed too.
+    pub(super) dirty_pages: Option<Subscription>,
     handle: Handle,
     /// The file's size at the previous `take`.
     size: Mutex<u64>,
@@ -68,7 +70,8 @@ impl Follower {
         let subscription = tracer.subscribe(metadata.dev(), metadata.ino());
         // The event of a write that is under way may have come before the subscription.
         wait_for_writer(&file)?;
-        Ok(Self { subscription, handle: Handle::of(&file)?, size: Mutex::new(file.metadata()?.len()) })
+        let size = Mutex::new(file.metadata()?.len());
+        Ok(Self { subscription, dirty_pages: None, handle: Handle::of(&file)?, size })
     }
 
     /// `neighbor` is any open file on the same file system. The epoch is `None` while the tracer does not listen.
@@ -79,7 +82,9 @@ impl Follower {
     /// Takes the changes of a file that `open` provides. The handle of a file without a name may not open.
     pub(super) fn take_with(&self, open: impl FnOnce(i32) -> io::Result<File>) -> (Written, Option<Epoch>) {
         let mut known_size = lock(&self.size);
-        let (changes, epoch) = self.subscription.take();
+        let pages = self.dirty_pages.as_ref().map(|pages| pages.take().0);
+        let (mut changes, epoch) = self.subscription.take();
+        changes.absorb(pages.unwrap_or_default());
         let Ok(size) = Self::read_size(open, !changes.is_empty()) else {
             // The caller may see any size now, so any truncation counts until the size is known again.
             *known_size = u64::MAX;
@@ -103,6 +108,16 @@ impl Follower {
         }
         Ok(status.stx_size)
     }
+}
+
+/// Has the kernel write the dirty pages of a file, and waits for that. Each mapping of them then faults at its next
+/// write. Returns false if the kernel fails.
+pub(crate) fn write_dirty_pages(file: &File) -> bool {
+    // Without the waits, the kernel skips a dirty page that is still being written. The mappers have their own
+    // descriptors, so they still hear of a disk's error.
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the descriptor is open, and the call takes no pointer.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
 }
 
 /// Waits for a call that is changing a file, or the names in a folder.

@@ -5,7 +5,8 @@
 //!
 //! The caller has to cover what causes no event:
 //!
-//! - Writes through a mapping. Only the creation of a shared writable mapping is reported.
+//! - Writes through a mapping. The creation of a shared writable mapping is reported. With
+//!   [`FileWatch::sees_mapped_writes`], so is the first write to each clean page.
 //! - The end of an asynchronous direct write, unless [`FileWatch::sees_direct_writes`].
 //! - Growth without a write. Such bytes are zero.
 
@@ -25,6 +26,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
@@ -32,7 +34,7 @@ use rustix::fs::{AtFlags, StatxAttributes, StatxFlags};
 
 pub(crate) use self::disks::DiskWatch;
 use self::handle::Follower;
-pub(crate) use self::handle::wait_for_lock;
+pub(crate) use self::handle::{wait_for_lock, write_dirty_pages};
 use self::proof::Probe;
 use self::tracepoints::{Kind, Layout};
 use self::tracer::Tracer;
@@ -117,6 +119,21 @@ impl FileWatch {
         Self::with_probe(file, probe)
     }
 
+    /// Starts to follow `file` as [`Self::start`] does, and also each of its pages that becomes dirty.
+    pub(crate) fn start_with_mappings(file: &Entry, folder: &Entry) -> Result<Self, Unavailable> {
+        let mut watch = Self::start(file, folder)?;
+        watch.probe.tracer.listen_to(Kind::DirtyPages)?;
+        watch.probe.prove()?;
+        let pages = watch.probe.tracer.subscribe_to_pages(file.metadata.dev(), file.metadata.ino());
+        watch.follower.dirty_pages = Some(pages.map_err(cannot("find the disk of the file"))?);
+        Ok(watch)
+    }
+
+    /// True if a write through a mapping is reported as a range, unless its page is dirty already.
+    pub(crate) fn sees_mapped_writes(&self) -> bool {
+        self.follower.dirty_pages.is_some() && self.probe.reports_dirty_pages.load(Ordering::SeqCst)
+    }
+
     fn with_probe(file: &Entry, probe: Arc<Probe>) -> Result<Self, Unavailable> {
         let follower = Follower::start(&probe.tracer, &file.alias()).map_err(cannot("open the file"))?;
         Ok(Self { follower, probe })
@@ -126,7 +143,7 @@ impl FileWatch {
     /// be read when this returns: it waits for a write that holds the file's lock.
     pub(crate) fn take(&self) -> Written {
         let (written, epoch) = self.follower.take(&self.probe.file);
-        if self.probe.is_proven_in(epoch) {
+        if self.probe.is_proven_in(epoch) && self.sees_mapped_writes() == self.follower.dirty_pages.is_some() {
             return written;
         }
         if self.probe.prove().is_err() {

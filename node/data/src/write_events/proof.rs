@@ -1,16 +1,17 @@
 //! Proves that a file system's events arrive: changes a probe file in each way on each processor, and expects them.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::thread::CpuSet;
 
-use super::handle::Follower;
+use super::handle::{Follower, write_dirty_pages};
 use super::ring::Mapping;
 use super::tracepoints::Kind;
 use super::tracer::{Epoch, Tracer};
@@ -95,12 +96,20 @@ pub(super) struct Probe {
     pub(super) failure: OnceLock<Unavailable>,
     /// The epoch of the last proof. The lock is held during a proof.
     proven: Mutex<Option<Epoch>>,
+    /// True if the last proof has also seen the writes through a mapping. The other events work without those.
+    pub(super) reports_dirty_pages: AtomicBool,
 }
 
 impl Probe {
     pub(super) fn start(tracer: Arc<Tracer>, kind: Kind, file: File) -> Result<Arc<Self>, Unavailable> {
         tracer.listen_to(kind)?;
-        let probe = Self { tracer, file, failure: OnceLock::new(), proven: Mutex::new(None) };
+        let probe = Self {
+            tracer,
+            file,
+            failure: OnceLock::new(),
+            proven: Mutex::new(None),
+            reports_dirty_pages: false.into(),
+        };
         probe.prove()?;
         Ok(Arc::new(probe))
     }
@@ -141,6 +150,7 @@ impl Probe {
     fn try_all_ways(&self, epoch: Epoch, cpus: &[usize]) -> Result<(), Unavailable> {
         let failed = cannot("write the probe file");
         let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let mut reports_dirty_pages = self.tracer.listens_to(Kind::DirtyPages);
         for &cpu in cpus {
             move_to(cpu).map_err(cannot("run on every processor"))?;
             self.file.set_len(3 * UNIT).map_err(&failed)?;
@@ -165,8 +175,35 @@ impl Probe {
                     return Err(Unavailable::Unreported { way, cpu });
                 }
             }
+            reports_dirty_pages = reports_dirty_pages && self.try_mapped_writes().unwrap_or(false);
         }
+        self.reports_dirty_pages.store(reports_dirty_pages, Ordering::SeqCst);
         Ok(())
+    }
+
+    /// True if a write through a mapping is reported, and reported again once its page has been written to the disk.
+    fn try_mapped_writes(&self) -> io::Result<bool> {
+        let metadata = self.file.metadata()?;
+        let mapping = Mapping::new(&self.file, 2 * UNIT as usize)?;
+        self.file.write_all_at(&vec![1; 2 * UNIT as usize], 0)?;
+        for value in [2, 3] {
+            if !write_dirty_pages(&self.file) {
+                return Ok(false);
+            }
+            let pages = self.tracer.subscribe_to_pages(metadata.dev(), metadata.ino())?;
+            // The kernel makes the store, so that a failing disk is an error and no signal.
+            let (reader, mut writer) = io::pipe()?;
+            writer.write_all(&[value])?;
+            // SAFETY: the target is one byte within the mapping, to which no reference exists.
+            if unsafe { libc::read(reader.as_raw_fd(), mapping.start.add(UNIT as usize).cast(), 1) } != 1 {
+                return Err(io::Error::last_os_error());
+            }
+            // Lost events end the epoch, and the next one gets its own proof.
+            if !pages.take().0.into_ranges(0).is_some_and(|ranges| ranges.iter().any(|it| it.contains(&UNIT))) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -19,6 +19,11 @@ const RECORD_LIMIT: u64 = 8192;
 /// Without a stable time stamp counter, the events' clock stands still while a timer tick is late.
 const CLOCK_STALL_LIMIT: Duration = Duration::from_millis(100);
 
+pub(super) fn page_size() -> usize {
+    // SAFETY: `sysconf` has no preconditions.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+}
+
 /// A shared writable mapping.
 #[derive(Debug)]
 pub(super) struct Mapping {
@@ -109,8 +114,7 @@ pub(super) struct Ring {
 impl Ring {
     /// `size` is a power of two.
     pub(super) fn open(cpu: usize, size: usize, layouts: &[Layout]) -> io::Result<Self> {
-        // SAFETY: `sysconf` has no preconditions.
-        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let page = page_size();
         let size = size.max(page);
         let config = perf::PERF_COUNT_SW_DUMMY.into();
         let mut attributes = perf_event_attr { type_: perf::PERF_TYPE_SOFTWARE, config, ..Default::default() };

@@ -3,12 +3,14 @@
 use std::ffi::CStr;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};
 
 use super::changes::Change;
+use super::ring::page_size;
 use super::{Unavailable, cannot};
 use crate::tree::Identity;
 
@@ -19,14 +21,31 @@ pub(super) fn file_id(major: u32, minor: u32, inode: u64) -> FileId {
     (u64::from(major) << 20 | u64::from(minor), inode)
 }
 
+/// Marks the number of a whole disk in a [`FileId`]. The event of a dirty page does not name the partition.
+const WHOLE_DISK: u64 = 1 << 63;
+
+/// The id under which the dirty pages of a file are reported. `disk` is the name of its `bdi`, such as `8:0`.
+pub(super) fn page_owner_id(disk: &str, inode: u64) -> Option<FileId> {
+    let (major, minor) = disk.split_once(':')?;
+    let (device, _) = file_id(major.parse().ok()?, minor.parse().ok()?, inode);
+    Some((WHOLE_DISK | device, inode))
+}
+
+pub(super) const fn is_page_owner((device, _): FileId) -> bool {
+    device & WHOLE_DISK != 0
+}
+
 pub(super) fn identify((device, inode): FileId) -> Identity {
     (rustix::fs::makedev((device >> 20) as u32, device as u32 & 0xf_ffff), inode)
 }
 
+/// A set of tracepoints.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Kind {
     Ext4,
     Xfs,
+    /// The pages of all file systems that become dirty. Only a followed mapping needs them.
+    DirtyPages,
 }
 
 impl Kind {
@@ -35,6 +54,14 @@ impl Kind {
             0xef53 => Some(Self::Ext4),
             0x5846_5342 => Some(Self::Xfs),
             _ => None,
+        }
+    }
+
+    const fn list_tracepoints(self) -> &'static [Tracepoint] {
+        match self {
+            Self::Ext4 => EXT4,
+            Self::Xfs => XFS,
+            Self::DirtyPages => DIRTY_PAGES,
         }
     }
 }
@@ -53,6 +80,8 @@ enum Meaning<F> {
     /// The change follows at any time, and waiting for the file's lock does not wait for it.
     Announcement,
     FreeFrom(F),
+    /// A clean folio has become dirty. The field is the index of its first page.
+    DirtyFolio(F),
     Unknown,
 }
 
@@ -103,6 +132,10 @@ const XFS: &[Tracepoint] = &[
     Tracepoint { inodes: &["dest_ino"], ..unknown("xfs/xfs_reflink_remap_range") },
     Tracepoint { inodes: &["ip1_ino", "ip2_ino"], is_optional: true, ..unknown("xfs/xfs_exchrange_mappings") },
 ];
+
+/// Linux has this tracepoint since 5.17.
+const DIRTY_PAGES: &[Tracepoint] =
+    &[Tracepoint { meaning: Meaning::DirtyFolio("index"), ..unknown("writeback/writeback_dirty_folio") }];
 
 /// The tracepoints for direct writes. The first one that exists is used; Linux has the best one since 6.4.
 pub(super) const DIRECT: &[Tracepoint] = &[
@@ -155,7 +188,7 @@ impl Layout {
         let tracefs = mount_detached().map_err(cannot("open tracefs"))?;
         let direct = direct.iter().find_map(|tracepoint| Self::read(&tracefs, tracepoint).ok().flatten());
         let mut layouts = vec![direct.ok_or(Unavailable::Tracepoint("for direct writes, which needs Linux 5.15"))?];
-        for tracepoint in kinds.iter().flat_map(|kind| if *kind == Kind::Ext4 { EXT4 } else { XFS }) {
+        for tracepoint in kinds.iter().flat_map(|kind| kind.list_tracepoints()) {
             match Self::read(&tracefs, tracepoint)? {
                 Some(layout) => layouts.push(layout),
                 None if tracepoint.is_optional => {}
@@ -183,6 +216,7 @@ impl Layout {
                 Meaning::DirectCompletion { offset: field(offset)?, result: field(result)? }
             }
             Meaning::FreeFrom(offset) => Meaning::FreeFrom(field(offset)?),
+            Meaning::DirtyFolio(index) => Meaning::DirtyFolio(field(index)?),
             Meaning::Announcement => Meaning::Announcement,
             Meaning::Unknown => Meaning::Unknown,
         };
@@ -190,7 +224,7 @@ impl Layout {
             id: format.lines().find_map(|line| line.strip_prefix("ID: "))?.parse().ok()?,
             filter: tracepoint.filter,
             id_field: field("common_type")?,
-            device: field("dev")?,
+            device: field(if matches!(meaning, Meaning::DirtyFolio(_)) { "name[32]" } else { "dev" })?,
             inodes: tracepoint.inodes.iter().map(|name| field(name)).collect::<Option<_>>()?,
             meaning,
         })
@@ -223,6 +257,14 @@ impl Layout {
                 }
             }
             Meaning::FreeFrom(offset) => Change::FreeFrom(offset.read(event)?),
+            Meaning::DirtyFolio(index) => {
+                let disk = CStr::from_bytes_until_nul(event.get(self.device.offset..)?).ok()?.to_string_lossy();
+                // Other names belong to file systems without write events.
+                if let Some(file) = page_owner_id(&disk, self.inodes.first()?.read(event)?) {
+                    report(file, Change::Write(bound_folio(index.read(event)?, page_size() as u64)));
+                }
+                return Some(());
+            }
             Meaning::Announcement => Change::Unseen,
             Meaning::Unknown => Change::Unknown,
         };
@@ -231,6 +273,12 @@ impl Layout {
         }
         Some(())
     }
+}
+
+/// The bytes that a folio can cover. It is aligned to its own size, and has at most the pages of one page table.
+pub(super) fn bound_folio(index: u64, page_size: u64) -> Range<u64> {
+    let pages = (index | (page_size / 8)).isolate_lowest_one();
+    index.saturating_mul(page_size)..index.saturating_add(pages).saturating_mul(page_size)
 }
 
 /// Mounts tracefs without entering it into any mount table.

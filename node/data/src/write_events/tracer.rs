@@ -14,7 +14,7 @@ use rustix::event::{EventfdFlags, epoll};
 use super::changes::{Change, Changes};
 use super::disks::Activity;
 use super::ring::Ring;
-use super::tracepoints::{FileId, Kind, Layout, Tracepoint, file_id};
+use super::tracepoints::{FileId, Kind, Layout, Tracepoint, file_id, is_page_owner, page_owner_id};
 use super::{Unavailable, cannot, lock};
 
 /// The memory for the rings of all processors, as far as the limits of one ring allow.
@@ -86,7 +86,23 @@ impl Tracer {
     }
 
     pub(super) fn subscribe(self: &Arc<Self>, device: u64, inode: u64) -> Subscription {
-        let file = file_id(rustix::fs::major(device), rustix::fs::minor(device), inode);
+        self.subscribe_to(file_id(rustix::fs::major(device), rustix::fs::minor(device), inode))
+    }
+
+    /// Collects the pages of a file that become dirty, if the tracer listens to [`Kind::DirtyPages`].
+    pub(super) fn subscribe_to_pages(self: &Arc<Self>, device: u64, inode: u64) -> io::Result<Subscription> {
+        let folder = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+        // The folder of a partition lies in that of its disk.
+        let link = fs::read_link(format!("{folder}/bdi")).or_else(|_| fs::read_link(format!("{folder}/../bdi")))?;
+        let file = link.file_name().and_then(|disk| page_owner_id(disk.to_str()?, inode));
+        Ok(self.subscribe_to(file.ok_or(io::ErrorKind::InvalidData)?))
+    }
+
+    pub(super) fn listens_to(&self, kind: Kind) -> bool {
+        lock(&self.state).kinds.contains(&kind)
+    }
+
+    fn subscribe_to(self: &Arc<Self>, file: FileId) -> Subscription {
         let mut state = lock(&self.state);
         state.drain();
         state.next_number += 1;
@@ -175,7 +191,7 @@ impl State {
         let mut activity = Activity::default();
         for ring in &mut listener.rings {
             is_complete &= ring.drain(&listener.layouts, |file, change| {
-                if !self.activities.is_empty() {
+                if !self.activities.is_empty() && !is_page_owner(file) {
                     activity.add(file, &change);
                 }
                 for (_, changes) in self.subscribers.range_mut((file, 0)..=(file, u64::MAX)) {

@@ -325,7 +325,7 @@ impl Writers for Containers {
         self.containers.iter().filter(|it| !is_frozen(it)).flat_map(|it| it.group.processes()).collect()
     }
 
-    fn hold(&mut self, hold: &Hold, limit: Duration) -> io::Result<Option<Instant>> {
+    fn hold(&mut self, hold: Hold, limit: Duration) -> io::Result<Option<Instant>> {
         while self.engine.freezes.is_starting(&self.names) {
             std::thread::sleep(START_POLL);
         }
@@ -337,14 +337,9 @@ impl Writers for Containers {
         let mut frozen = Vec::new();
         let mut throttled = Vec::new();
         for container in &self.containers {
-            let must_freeze = match hold {
-                Hold::Nobody | Hold::Throttle => false,
-                Hold::Freeze(pids) => container.group.processes().iter().any(|pid| pids.contains(pid)),
-                Hold::FreezeAll => true,
-            };
-            if must_freeze || are_paused {
+            if hold == Hold::Freeze || are_paused {
                 frozen.push(container.group.clone());
-            } else if *hold != Hold::Nobody && container.may_throttle() {
+            } else if hold != Hold::Nobody && container.may_throttle() {
                 throttled.push(&container.group);
             }
         }
@@ -352,7 +347,7 @@ impl Writers for Containers {
         let needs_freezer = !frozen.is_empty() || !throttled.is_empty();
         self.frozen = Some(frozen);
         if !needs_freezer {
-            return Ok((*hold != Hold::Throttle).then(Instant::now));
+            return Ok((hold != Hold::Throttle).then(Instant::now));
         }
 
         let freezes = &self.engine.freezes;

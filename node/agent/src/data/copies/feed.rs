@@ -277,6 +277,7 @@ impl Feed {
         let cutting = link.run(move |channel| {
             let mut sender = Sender::start(&originals, Some(resume_log), channel, writers, progress)?;
             sender.keep_manifest(manifest);
+            sender.may_freeze = copy_pause.is_some();
             if !trusts_write_events {
                 sender.distrust_write_events();
             }
@@ -459,6 +460,9 @@ impl Cutter {
             if self.failed >= MAX_FAILED {
                 self.reported = None;
                 self.tell(FeedOutcome::Stalled(self.pauses.explain_lag()));
+            } else if let Some(hindrance) = &cut.hindrance {
+                self.reported = None;
+                self.tell(FeedOutcome::Stalled(self.pauses.explain_hindrance(hindrance)));
             }
             return;
         };

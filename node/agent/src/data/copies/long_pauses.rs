@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::data::standby::MAX_LAG;
-use dunlin_data::{CutOutcome, Original, name_file_system};
+use dunlin_data::{CutOutcome, Hindrance, Original, name_file_system};
 use parking_lot::Mutex;
 
 use super::feed::FREEZE_SHARE;
@@ -85,6 +85,24 @@ impl PausePolicy {
             self.schedule.record_failure(cut.frozen_for, Instant::now());
         } else {
             self.schedule.record_success(Instant::now());
+        }
+    }
+
+    /// Says why cuts without a freeze fail, and what the owner can do.
+    pub(super) fn explain_hindrance(&self, hindrance: &Hindrance) -> String {
+        match hindrance {
+            Hindrance::Containers if self.slow_file.is_some() => self.explain_lag(),
+            Hindrance::Containers => {
+                "its writes never pause; `x-dunlin: {copy_pause: 10s}` on its service allows a freeze".to_owned()
+            }
+            Hindrance::ForeignWriter(pid) => {
+                let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+                format!(
+                    "its writes never pause, and the process {pid} ({}) outside its containers has a file of it open \
+                     for writing; stop that, or run it as a service of the stack",
+                    name.trim()
+                )
+            }
         }
     }
 

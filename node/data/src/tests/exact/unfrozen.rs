@@ -15,11 +15,13 @@ pub(super) enum Setting {
     Plain,
     /// The writer pauses only while it is throttled.
     Restless,
-    /// The writer is frozen whenever it maps a file, but another one runs on.
-    BesideBystander,
+    /// Each mapped file is too large to compare, and gets a guard.
+    Guarded,
+    /// Each mapped file gets a guard, and the writer pauses only while it is throttled.
+    RestlessGuarded,
     Unwatched,
-    /// Each rest looks at all entries, as after it has overlooked a writer.
-    Walking,
+    /// The sender watches the openings of files, as after a rest has overlooked a writer.
+    Openings,
     /// The writer runs outside the containers.
     Foreign,
 }
@@ -34,8 +36,8 @@ fn run_stream(
 ) -> Result<(), (Verdict, u32)> {
     begin_anew(hosts);
     let mut process = Process::start(hosts, true, false);
-    process.is_restless = setting == Setting::Restless;
-    process.has_bystander = matches!(setting, Setting::BesideBystander | Setting::Foreign);
+    process.is_restless = matches!(setting, Setting::Restless | Setting::RestlessGuarded);
+    process.has_bystander = setting == Setting::Foreign;
     process.is_foreign = setting == Setting::Foreign;
     process.most_steps = if process.is_restless { [100; 3] } else { [2, 4, 10] };
     let mut steps = process.share_steps();
@@ -46,12 +48,13 @@ fn run_stream(
     sender.clones_from = |_| 8 * BLOCK;
     sender.wants_tail = proof == Proof::Gap;
     sender.follows_from = Some((seed % 16 + 1) * BLOCK);
-    sender.avoids_gaps = proof == Proof::Rest;
+    sender.avoids_gaps = proof != Proof::Gap;
+    sender.always_halts = proof == Proof::Halt;
     match setting {
         Setting::Plain | Setting::Restless => {}
-        Setting::BesideBystander => sender.max_compared = 0,
+        Setting::Guarded | Setting::RestlessGuarded => sender.max_compared = 0,
         Setting::Unwatched => sender.drop_watcher(),
-        Setting::Walking => sender.always_walks = true,
+        Setting::Openings => sender.has_overlooked = true,
         Setting::Foreign => sender.ignores_host = false,
     }
 
@@ -64,7 +67,7 @@ fn run_stream(
         }
         let noted = count_notes(hosts);
         let outcome = sender.cut().unwrap();
-        assert!(outcome.frozen_for.is_zero() || setting == Setting::BesideBystander);
+        assert!(outcome.frozen_for.is_zero());
         if outcome.moment.is_none() {
             continue;
         }
@@ -73,9 +76,8 @@ fn run_stream(
             wrong => return Err((wrong, proven)),
         }
         let is_typical = match setting {
-            Setting::Plain | Setting::Unwatched | Setting::Walking | Setting::Foreign => true,
-            Setting::Restless => !outcome.throttled_for.is_zero(),
-            Setting::BesideBystander => !outcome.frozen_for.is_zero(),
+            Setting::Plain | Setting::Guarded | Setting::Unwatched | Setting::Openings | Setting::Foreign => true,
+            Setting::Restless | Setting::RestlessGuarded => !outcome.throttled_for.is_zero(),
         };
         proven += u32::from(is_typical && outcome.proof == Some(proof));
         if proven == count {
@@ -123,12 +125,15 @@ fn assert_wrong_cut(test: &str, kind: &str, proof: Proof, setting: Setting, omis
 }
 
 fn assert_right_cuts_in_each_setting(test: &str, count: u32) {
-    for setting in [Setting::Plain, Setting::Restless, Setting::BesideBystander, Setting::Foreign] {
+    for setting in [Setting::Plain, Setting::Restless, Setting::Guarded, Setting::RestlessGuarded, Setting::Foreign] {
         assert_right_cuts(test, &["ext4", "xfs"], Proof::Gap, setting, count);
         assert_right_cuts(test, &["btrfs", "ext4", "xfs"], Proof::Rest, setting, count);
     }
     assert_right_cuts(test, &["btrfs"], Proof::Rest, Setting::Unwatched, count);
-    assert_right_cuts(test, &["btrfs"], Proof::Rest, Setting::Walking, count);
+    assert_right_cuts(test, &["btrfs"], Proof::Rest, Setting::Openings, count);
+    for setting in [Setting::Plain, Setting::RestlessGuarded] {
+        assert_right_cuts(test, &["tmpfs", "ext4"], Proof::Halt, setting, count);
+    }
 }
 
 #[test]
@@ -158,9 +163,9 @@ fn hundred_thousand_cuts_at_rest_are_states_that_existed() {
 
 #[test]
 #[ignore = "takes an hour"]
-fn hundred_thousand_cuts_that_walk_are_states_that_existed() {
-    let test = "hundred_thousand_cuts_that_walk_are_states_that_existed";
-    assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Walking, 25_000);
+fn hundred_thousand_cuts_that_watch_openings_are_states_that_existed() {
+    let test = "hundred_thousand_cuts_that_watch_openings_are_states_that_existed";
+    assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Openings, 25_000);
 }
 
 #[test]
@@ -174,9 +179,33 @@ fn hundred_thousand_cuts_beside_a_foreign_writer_are_states_that_existed() {
 }
 
 #[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_gaps_beside_guarded_mappings_are_states_that_existed() {
+    let test = "hundred_thousand_gaps_beside_guarded_mappings_are_states_that_existed";
+    assert_right_cuts(test, &["ext4", "ext4", "xfs", "xfs"], Proof::Gap, Setting::Guarded, 25_000);
+}
+
+#[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_rests_beside_guarded_mappings_are_states_that_existed() {
+    let test = "hundred_thousand_rests_beside_guarded_mappings_are_states_that_existed";
+    assert_right_cuts(test, &["btrfs", "btrfs", "ext4", "xfs"], Proof::Rest, Setting::Guarded, 25_000);
+}
+
+#[test]
+#[ignore = "takes an hour"]
+fn hundred_thousand_halts_are_states_that_existed() {
+    let test = "hundred_thousand_halts_are_states_that_existed";
+    let kinds = ["tmpfs", "tmpfs", "tmpfs", "tmpfs", "ext4", "ext4", "btrfs", "btrfs"];
+    assert_right_cuts(test, &kinds, Proof::Halt, Setting::Guarded, 12_500);
+}
+
+#[test]
 #[ignore = "is a control of the long models"]
 fn cut_that_checks_no_guards_is_wrong() {
-    assert_wrong_cut("cut_that_checks_no_guards_is_wrong", "ext4", Proof::Gap, Setting::Foreign, Omission::Guards);
+    for setting in [Setting::Foreign, Setting::Guarded] {
+        assert_wrong_cut("cut_that_checks_no_guards_is_wrong", "ext4", Proof::Gap, setting, Omission::Guards);
+    }
 }
 
 #[test]
@@ -184,7 +213,8 @@ fn cut_that_checks_no_guards_is_wrong() {
 fn cut_without_a_second_look_is_wrong() {
     let test = "cut_without_a_second_look_is_wrong";
     assert_wrong_cut(test, "ext4", Proof::Gap, Setting::Plain, Omission::SecondLook);
-    for setting in [Setting::Plain, Setting::Walking] {
+    assert_wrong_cut(test, "tmpfs", Proof::Halt, Setting::Plain, Omission::SecondLook);
+    for setting in [Setting::Plain, Setting::Openings] {
         assert_wrong_cut(test, "btrfs", Proof::Rest, setting, Omission::SecondLook);
     }
 }
