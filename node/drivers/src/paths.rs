@@ -2,14 +2,13 @@
 //!
 //! The CLI and the agents use the same functions, so that their findings can be compared. Every walk is bounded.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dunlin_core::data::deploy::{Finding, Kind, SQLITE, may_ship_unasked};
+use dunlin_core::data::deploy::{Finding, Kind, may_ship_unasked};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
@@ -245,13 +244,6 @@ pub(crate) fn read_head(path: &Path) -> io::Result<Vec<u8>> {
         File::open(path)?.take(4_096).read_to_end(&mut head)?;
     }
     Ok(head)
-}
-
-/// Selects the paths that are SQLite databases. One that cannot be read counts as none.
-#[must_use]
-pub fn select_databases(mut paths: BTreeSet<String>) -> BTreeSet<String> {
-    paths.retain(|path| read_head(path.as_ref()).is_ok_and(|head| head.starts_with(SQLITE)));
-    paths
 }
 
 /// True if files at or below a path keep changing. If one has just changed, blocks for [`QUIET`] and checks again.

@@ -223,7 +223,7 @@ fn volume_ls_says_why_a_group_with_failover_has_no_tail() {
     });
 
     let listed = home.sh("dunlin volume ls 2>&1");
-    assert!(listed.contains("copying it freezes its containers"), "{listed}");
+    assert!(!listed.contains("freezes"), "{listed}");
     for option in ["--lose node=h1", "--lose-any"] {
         let said = home.sh(&format!("dunlin whatif {option}"));
         assert!(said.contains("it would lose those, because its home's file system is not ext4 or XFS"), "{said}");

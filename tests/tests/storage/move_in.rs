@@ -202,3 +202,34 @@ fn killed_move_starts_no_second_writer_in_a_reboot_and_the_next_run_undoes_or_fi
     assert_eq!(describe_containers(host), "");
     assert_eq!(inside(host, "shop/db", READ_DATA), DATA);
 }
+
+#[test]
+#[ignore = "nightly: takes half a minute"]
+fn undone_move_returns_the_journal_of_a_single_mounted_database() {
+    let Some(site) = start_site("undone_move_returns_the_journal_of_a_single_mounted_database", 1) else { return };
+    let host = &site.hosts[0];
+    let project = r#"services:
+  db:
+    image: busybox
+    command: [sh, -c, 'trap exit TERM; echo $${DUNLIN_NODE:-compose} >>$$(readlink -f /app/db)-wal; sleep 1d & wait']
+    healthcheck: {test: 'test -z "$$DUNLIN_NODE"', interval: 1s, start_period: 10m}
+    volumes: ["./db:/app/db"]
+  backup:
+    image: busybox
+    read_only: true
+    volumes_from: ["db:ro"]
+    command: [sh, -c, 'trap exit TERM; cp /app/db /out/$${DUNLIN_NODE:-compose}; sleep 1d & wait']
+    volumes: ["./out:/out"]
+"#;
+    host.write(&format!("{FOLDER}/docker-compose.yml"), project);
+    host.write(&format!("{FOLDER}/db"), "SQLite format 3\0");
+    host.sh(&format!("cd {FOLDER}; docker-compose -p shop up --detach"));
+
+    let printed = run(host, FOLDER, &["move-in", "--yes", "--timeout", "15"]).unwrap_err();
+    assert!(printed.contains("runs under Docker Compose again"), "{printed}");
+    until("the rows of all three runs", TIMEOUT, || match in_compose(host, "shop", "db", "cat /app/db-wal") {
+        rows if rows == "compose\nh1\ncompose" => Ok(()),
+        rows => Err(rows),
+    });
+    host.sh(&format!("cmp {FOLDER}/db {FOLDER}/out/h1"));
+}

@@ -1,98 +1,88 @@
-//! SQLite that is mounted as a single file has its journal in the container, where no copy reaches it.
+//! SQLite that is mounted as a single file has its journal in a volume, which goes wherever the file goes.
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Machine, Site, can_run};
 use dunlin_tests::wait::until;
 
-use super::support::{IDLE, inside, run, stop, until_shown, wait_for_writes};
+use super::support::{IDLE, inside, run, until_shown, wait_for_writes};
 
 const FILE: &str = "/root/shop/rows";
-const REMEDY: &str = "mount a folder with rows at /app";
+/// SQLite resolves the links in the path of its database.
+const JOURNAL: &str = "$(readlink -f /app/rows)-wal";
 
-fn deploy(home: &Machine, image: &str, mount: &str, options: &[&str]) -> String {
-    let service = format!("{{image: {image}, pull_policy: never, {IDLE}, volumes: ['{mount}']}}");
-    home.write("/root/shop/compose.yaml", format!("services: {{db: {service}}}"));
-    run(home, "/root/shop", &[&["deploy", "--wait"], options].concat()).unwrap()
+fn deploy(host: &Machine, image: &str) {
+    let service = format!("{{image: {image}, pull_policy: never, {IDLE}, volumes: ['./rows:/app/rows']}}");
+    host.write("/root/shop/compose.yaml", format!("services: {{db: {service}}}"));
+    run(host, "/root/shop", &["deploy", "--wait"]).unwrap();
 }
 
 /// Starts two hosts. The first has a database in WAL mode, with a row in its journal.
 fn start_shop() -> Site {
     let site = Site::start(2);
     let home = &site.hosts[0];
-    // The file is too large to ship, so only its node reads the header.
-    home.write(FILE, "SQLite format 3\0\x10\0\x02\x02".repeat(10_000));
-    let said = deploy(home, "busybox", "./rows:/app/rows", &[]);
-    assert!(said.contains(REMEDY), "{said}");
-
-    inside(home, "shop/db", "echo committed >/app/rows-wal");
-    wait_for_writes(home, FILE);
+    home.write(FILE, "SQLite format 3\0\x10\0\x02\x02");
+    deploy(home, "busybox");
+    write_journal(home, "committed");
     home.sh("sync -f /");
     site
 }
 
+/// Returns once the standby has the text.
+fn write_journal(host: &Machine, text: &str) {
+    inside(host, "shop/db", &format!("echo {text} >{JOURNAL}"));
+    until_shown(host, &["volume", "ls"], "_journal_");
+    wait_for_writes(host, &host.sh("dunlin volume ls 2>&1 | grep -o 'shop_rows_journal_[0-9a-f_]*' | head -1"));
+    wait_for_writes(host, FILE);
+}
+
 fn read_journal(host: &Machine) -> String {
-    inside(host, "shop/db", "cat /app/rows-wal || true")
+    inside(host, "shop/db", &format!("cat {JOURNAL} || true"))
 }
 
 #[test]
 #[ignore = "nightly: takes a minute"]
-fn journal_survives_power_cuts_and_is_named_as_a_risk() {
-    if !can_run("journal_survives_power_cuts_and_is_named_as_a_risk") {
+fn journal_survives_a_power_cut_a_move_and_a_promotion() {
+    if !can_run("journal_survives_a_power_cut_a_move_and_a_promotion") {
         return;
     }
     let mut site = start_shop();
-    until_shown(&site.hosts[0], &["whatif", "--lose-any"], REMEDY);
-    until_shown(&site.hosts[1], &["whatif", "--lose", "node=h1"], REMEDY);
-    until_shown(&site.hosts[1], &["whatif", "--drain", "node=h1"], REMEDY);
+    site.cut_power(0);
+    site.boot(0);
+    assert_eq!(read_journal(&site.hosts[0]), "committed");
 
-    // The second cut finds the journal as the agent has written it.
-    for cut in 1..=2 {
-        site.cut_power(0);
-        site.boot(0);
-        assert_eq!(read_journal(&site.hosts[0]), "committed", "after cut {cut}");
-    }
+    site.hosts[0].sh(&format!("dunlin volume move {FILE} h2"));
+    assert_eq!(read_journal(&site.hosts[0]), "committed");
+
+    write_journal(&site.hosts[0], "later");
+    site.cut_power(1);
+    until("the promotion", TIMEOUT, || run(&site.hosts[0], "/root", &["volume", "promote", FILE]));
+    assert_eq!(read_journal(&site.hosts[0]), "later");
 }
 
 #[test]
 #[ignore = "nightly: takes a minute"]
-fn drain_fails_each_time_until_the_journal_has_no_writes() {
-    if !can_run("drain_fails_each_time_until_the_journal_has_no_writes") {
+fn restore_of_the_file_brings_its_journal_back() {
+    if !can_run("restore_of_the_file_brings_its_journal_back") {
         return;
     }
     let site = start_shop();
     let home = &site.hosts[0];
-    for _ in 0..2 {
-        let refusal = run(home, "/root", &["node", "drain", "h1", "--wait"]).unwrap_err();
-        assert!(refusal.contains("would lose the rows in SQLite's journal"), "{refusal}");
-        assert_eq!(read_journal(home), "committed");
-    }
+    let point = home.sh(&format!("dunlin volume history {FILE} --save | awk 'END {{ print $1 }}'"));
+    home.sh("dunlin backup add /mnt/usb --on h2; dunlin backup now");
+    home.sh(&format!("dunlin volume restore {FILE} --point {point} --to /root/old.db"));
+    assert_eq!(home.sh("cat /root/old.db-wal"), "committed");
 
-    inside(home, "shop/db", "true >/app/rows-wal");
-    home.sh("dunlin node drain h1 --wait");
+    for restore in [format!("volume restore {FILE} --point {point}"), format!("backup restore --volume {FILE}")] {
+        write_journal(home, "later");
+        home.sh(&format!("dunlin {restore} --yes"));
+        assert_eq!(read_journal(home), "committed", "{restore}");
+    }
 }
 
 #[test]
 #[ignore = "nightly: takes a minute"]
-fn file_that_a_folder_has_replaced_blocks_no_move() {
-    if !can_run("file_that_a_folder_has_replaced_blocks_no_move") {
-        return;
-    }
-    let site = start_shop();
-    let home = &site.hosts[0];
-    stop(&site, "shop/db");
-    home.sh("cd shop; mkdir data; cp -p rows data; tar -C data -xf /var/lib/dunlin/journals/shop+db.1+*-rows.tar");
-    deploy(home, "busybox", "./data:/app", &["--switch-data", FILE]);
-    home.sh("dunlin scale shop/db=1");
-    wait_for_writes(home, "/root/shop/data");
-
-    home.sh("dunlin volume move /root/shop/data h2");
-    assert_eq!(read_journal(home), "committed");
-}
-
-#[test]
-#[ignore = "nightly: takes a minute"]
-fn rollback_to_a_point_without_the_journal_is_refused() {
-    if !can_run("rollback_to_a_point_without_the_journal_is_refused") {
+fn rollback_with_data_brings_the_journal_back() {
+    if !can_run("rollback_with_data_brings_the_journal_back") {
         return;
     }
     let site = start_shop();
@@ -100,25 +90,24 @@ fn rollback_to_a_point_without_the_journal_is_refused() {
     for host in &site.hosts {
         host.sh("docker commit --change 'ENV VERSION=2' $(docker create busybox true) second");
     }
-    deploy(home, "second", "./rows:/app/rows", &[]);
+    deploy(home, "second");
     until_shown(home, &["rollback", "shop", "--list"], "kept");
+    write_journal(home, "migrated");
 
-    let refusal = run(home, "/root", &["rollback", "shop", "--with-data", "--yes", "--wait"]).unwrap_err();
-    assert!(refusal.contains("SQLite's journal"), "{refusal}");
+    run(home, "/root", &["rollback", "shop", "--with-data", "--yes", "--wait"]).unwrap();
     assert_eq!(read_journal(home), "committed");
 }
 
 #[test]
-#[ignore = "nightly: takes a minute"]
-fn journal_that_a_promotion_has_left_behind_is_a_problem() {
-    if !can_run("journal_that_a_promotion_has_left_behind_is_a_problem") {
+#[ignore = "nightly: takes half a minute"]
+fn first_deploy_takes_the_journal_from_a_stopped_container_of_docker() {
+    if !can_run("first_deploy_takes_the_journal_from_a_stopped_container_of_docker") {
         return;
     }
-    let mut site = start_shop();
-    site.cut_power(0);
-    until("the promotion", TIMEOUT, || run(&site.hosts[1], "/root", &["volume", "promote", FILE]));
-    site.boot(0);
-
-    until_shown(&site.hosts[1], &["problems"], "may have lost writes to \"/var/lib/dunlin/journals/shop+db.1+");
-    until_shown(&site.hosts[1], &["volume", "history", FILE], "set-aside");
+    let site = Site::start(1);
+    let home = &site.hosts[0];
+    home.write(FILE, "SQLite format 3\0\x10\0\x02\x02");
+    home.sh(&format!("docker run -v {FILE}:/app/rows busybox sh -c 'echo committed >/app/rows-wal'"));
+    deploy(home, "busybox");
+    assert_eq!(read_journal(home), "committed");
 }

@@ -42,10 +42,6 @@ struct Difference {
     aspect: String,
     only_compose: Vec<String>,
     only_dunlin: Vec<String>,
-    /// All that `dunlin deploy` has printed, for a difference that is allowed only after a warning.
-    deploy_output: String,
-    /// True under load if the home cannot throttle containers, and `volume ls` says that it has frozen them instead.
-    has_announced_freeze: bool,
     /// True if dunlin has started the service on another host than before.
     has_moved: bool,
 }
@@ -62,7 +58,6 @@ fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Differen
     let moved = dunlin.reports.list_moved_services();
     let under_compose = compose.reports.take_observations();
     let under_dunlin = dunlin.reports.take_observations();
-    let has_announced_freeze = event == Event::Load && dunlin.has_announced_freeze();
 
     let nothing = BTreeSet::new();
     let mut differences = Vec::new();
@@ -79,8 +74,6 @@ fn take_differences(event: Event, compose: &Side, dunlin: &Side) -> Vec<Differen
                 aspect,
                 only_compose: expected.difference(seen).cloned().collect(),
                 only_dunlin: seen.difference(expected).cloned().collect(),
-                deploy_output: dunlin.deploy_output.clone(),
-                has_announced_freeze,
                 has_moved,
             });
         }

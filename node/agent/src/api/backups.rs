@@ -1,5 +1,6 @@
 //! The routes about backups.
 
+use std::iter::once;
 use std::path::Path;
 
 use dunlin_api::{
@@ -238,7 +239,12 @@ async fn restore_volume(
 ) -> Result<BackupRestore, Rejection> {
     let Restorer { backups, access, target, id, summary, .. } = restorer;
     let part = summary.find_part(&volume).ok_or(BackupRejection::InvalidScope)?;
-    let mut roots = vec![volume.clone()];
+    let named = volume.clone();
+    let others = part.roots.clone().into_keys();
+    let with_partners = move |it: &dunlin_core::Node| {
+        once(named.clone()).chain(others.filter(|root| it.view().are_paired(root, &named))).collect()
+    };
+    let mut roots: Vec<VolumeName> = context.handle.read(with_partners).await?;
     if body.with_group && body.to.is_none() {
         let all = part.roots.clone().into_keys();
         let is_beside = move |it: &dunlin_core::Node| {
@@ -258,7 +264,11 @@ async fn restore_volume(
     if let Some(path) = body.to {
         if !body.dry_run {
             let source = PointSource::Backup(target, part.group, part.snapshot.clone());
-            backups.copier.export_point(source, volume, Path::new(&path)).await.map_err(Failure::from)?;
+            backups
+                .copier
+                .export_with_journal(source, &roots, volume, Path::new(&path))
+                .await
+                .map_err(Failure::from)?;
         }
         return Ok(report);
     }
@@ -268,7 +278,7 @@ async fn restore_volume(
     }
     let name = access.name.ok_or(BackupRejection::NotAdded)?;
     report.notes.push("its services stop for a moment, and the present data becomes a point of history".to_owned());
-    if part.roots.len() > 1 && !body.with_group {
+    if part.roots.len() > roots.len() && !body.with_group {
         report.notes.push("other data stays as it is; --with-group also restores the rest of its stack".to_owned());
     }
     report.notes.extend(warnings);

@@ -385,7 +385,8 @@ async fn restore(mut call: ApiCall<StartRestore>) -> Result<Option<WrittenBody>,
     let Some(path) = body.to.map(PathBuf::from) else {
         return call.submit(Request::RestoreData { volume, point, roots: found.volumes.clone() }).await.map(Some);
     };
-    let exported = copier(&call.context).await?.export_point(PointSource::History(point), volume.clone(), &path).await;
+    let copier = copier(&call.context).await?;
+    let exported = copier.export_with_journal(PointSource::History(point), &found.volumes, volume.clone(), &path).await;
     exported.map(|()| None).map_err(|why| VolumeRejection::CannotRestore { volume, why: why.to_string() }.into())
 }
 

@@ -23,7 +23,7 @@ use super::copies::list_with_missing_tails;
 use super::router::{ApiCall, Router};
 use crate::data::copies::host_paths::{find_bare_mount_point, list_missing};
 use crate::data::copies::peers::{BARE_MOUNT_POINT, INSPECT_IMAGES, MISSING_PATHS};
-use crate::data::survey::{DATABASES, select_databases};
+use crate::data::survey::DATABASES;
 
 /// How long a forecast waits for a host to look at its paths. A guess.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -154,16 +154,17 @@ async fn check_host_paths(context: &Context, supposed: Supposed) -> Result<Suppo
     Ok(supposed)
 }
 
-/// Adds a risk for each SQLite database that is mounted as a single file, and would be replaced by its copy.
+/// Adds a risk for each SQLite database whose journal lies in a container, and that would be replaced by its copy.
 async fn check_journals(context: &Context, supposed: Supposed) -> Result<Supposed, Rejection> {
     let (homes, mut supposed) =
         context.handle.read(move |node| (supposed.list_lone_mounts(node.view()), supposed)).await?;
+    let copier = &context.agent.run(|agent| agent.copier()).await?;
     let mut questions = Vec::new();
     for (home, mounts) in &homes {
         let paths = mounts.iter().map(|mount| mount.path.clone()).collect();
         questions.push(timeout(PATHS_TIMEOUT, async move {
             if *home == context.me {
-                return Ok(select_databases(paths).await);
+                return Ok(copier.clone().select_stranded(paths).await);
             }
             DATABASES.ask(&context.net, *home, &paths).await
         }));

@@ -29,7 +29,7 @@ pub(crate) const SURVEY: Endpoint<()> = Endpoint::new("survey");
 /// Asks for the content of a path. Its timeout fits into the time that a client waits beyond [`TIMEOUT`].
 pub(crate) const PATH_CONTENT: Query<String, Option<FileTree>> =
     Query::new("path-content", MAX_MESSAGE, Duration::from_secs(3));
-/// Asks which of these paths are SQLite databases.
+/// Asks which of these paths are SQLite databases whose journals get no copy.
 pub(crate) const DATABASES: Query<BTreeSet<String>, BTreeSet<String>> = Query::new("databases", MAX_MESSAGE, TIMEOUT);
 
 /// Sends the inquiry to `nodes`, and returns the reports that arrive in time.
@@ -89,9 +89,4 @@ pub(crate) async fn fetch_contents(me: NodeId, net: &Net, deploy: &mut Deploy, c
 /// Answers [`PATH_CONTENT`]. An unreadable path counts as withheld, and the deploy warns of it.
 pub(crate) async fn read_content(path: String) -> Option<FileTree> {
     on_thread(move || paths::read_public(Path::new(&path))).await.ok()?.ok()?
-}
-
-/// Answers [`DATABASES`].
-pub(crate) async fn select_databases(paths: BTreeSet<String>) -> BTreeSet<String> {
-    on_thread(move || paths::select_databases(paths)).await.unwrap_or_default()
 }

@@ -116,7 +116,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     });
     router.answer(&survey::PATH_CONTENT, |_, path| survey::read_content(path));
     router.answer(&publish::PUBLISH, |agent, paths| agent.publisher().publish_now(paths));
-    router.answer(&survey::DATABASES, |_, paths| survey::select_databases(paths));
+    router.answer(&survey::DATABASES, |agent, paths| agent.copier().select_stranded(paths));
     router.answer(&copies::MISSING_PATHS, |_, paths| host_paths::list_missing(paths));
     router.answer(&copies::BARE_MOUNT_POINT, |_, mount_points| host_paths::find_bare_mount_point(mount_points));
     router.answer(&copies::PROGRESS, |agent, id| ready(agent.move_progress(id)));

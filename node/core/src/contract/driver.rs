@@ -11,11 +11,12 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, CheckOverrides, DataOwner, DriverKind, Epoch, FolderOwner, HealthCheck, HostAddresses, HostIps, Image,
-    ImagePull, Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceName, StopPolicy,
-    VolumeName, Workload,
+    AllocId, CheckOverrides, DriverKind, Epoch, FolderOwner, HealthCheck, HostAddresses, HostIps, Image, ImagePull,
+    Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceName, StopPolicy, VolumeName, Workload,
 };
-use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::time::{Duration, Instant};
+
+use super::implicit::{ImplicitMounts, WrittenData};
 
 /// A command for a driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -261,46 +262,6 @@ pub struct ContainerNames {
     pub host: Option<AllocId>,
     /// Names that this node's containers must give up, because the starting stack means its own services by them.
     pub revoked: BTreeSet<String>,
-}
-
-/// The facts that a driver needs for the mounts that become data when a container writes to them.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ImplicitMounts {
-    /// The data that the replica already has on this node.
-    pub recorded: BTreeMap<DataOwner, VolumeName>,
-    /// The sources of the shipped files that some service of the stack may write to. The stack's containers on this
-    /// node mount one copy of each.
-    pub written_files: BTreeSet<String>,
-    /// The sources of the shipments that follow an original. Each has the original's path if this host has it.
-    pub originals: BTreeMap<String, Option<String>>,
-    /// The service's [`caches`](dunlin_gossip::model::ServiceSpec::caches).
-    pub caches: Vec<String>,
-    /// True for a job. Its unnamed volumes end with its allocation.
-    pub is_job: bool,
-}
-
-/// An unnamed volume or a copy of a shipped file that a container has written to.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WrittenData {
-    /// The volume's name, or the copy's path.
-    pub volume: VolumeName,
-    /// The mount that it was created for.
-    pub origin: DataOrigin,
-    /// The allocation that mounted it last, if known.
-    pub alloc: Option<AllocId>,
-    /// Set if no agent saw the first write, because the host was down or ran version 0.2.0. The data exists since this
-    /// time at the latest.
-    pub since: Option<Wall>,
-}
-
-/// The mount for which a driver created a volume or a copy.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub enum DataOrigin {
-    /// This mount.
-    Owner(DataOwner),
-    /// Version 0.2.0 made the copy for a mount of this service. The path ends in that mount's
-    /// [`copy_name`](crate::data::deploy::copy_name).
-    EarlierCopy(ServiceKey),
 }
 
 /// How a run ended.

@@ -7,6 +7,7 @@ mod copies;
 mod driver;
 pub mod edits;
 mod event;
+mod implicit;
 mod input;
 pub mod limits;
 mod move_in;
@@ -27,15 +28,16 @@ pub use copies::{
     Preparation, Readiness, SetAsidePoint, StuckCopy,
 };
 pub use driver::{
-    AddressReport, Adopted, ContainerFacts, ContainerNames, ContainerReuse, DataOrigin, DriverCommand, DriverEvent,
-    EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome, HostReport, ImageCheck, ImplicitMounts, ProbeOutcome,
-    ProbeRequest, RoutedPort, StartFailure, StartSpec, StoppedContainer, WrittenData,
+    AddressReport, Adopted, ContainerFacts, ContainerNames, ContainerReuse, DriverCommand, DriverEvent,
+    EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome, HostReport, ImageCheck, ProbeOutcome, ProbeRequest,
+    RoutedPort, StartFailure, StartSpec, StoppedContainer,
 };
 pub(crate) use event::outcome_text;
 pub use event::{
     AllocationEvent, ClaimEvent, DesiredEvent, Event, EventKind, EventReason, MemberEvent, NetworkEvent, NodeEvent,
     RefusalEvent, TrustEvent,
 };
+pub use implicit::{DataOrigin, ImplicitMounts, PathRole, WrittenData, WrittenPath};
 pub use input::{CurrentRecord, FloatingReport, Input, LoadSample, NodeConfig, PathReport, RouteReport};
 pub use move_in::MoveIn;
 pub use moves::{MoveCommand, MoveFailure, MoveOutcome, MoveReport, MoveStep, SealedCut, Transfer};

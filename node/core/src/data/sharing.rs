@@ -86,7 +86,7 @@ pub fn choose_restored(
 
     for root in roots {
         let owners = list_owners(view, root);
-        if root == named || (own.len() == 1 && owners == own) {
+        if root == named || view.are_paired(root, named) || (own.len() == 1 && owners == own) {
             scope.roots.push(root.clone());
         } else if own.len() == 1 && owners.is_superset(&own) {
             let others = name_stacks(&(&owners - &own));

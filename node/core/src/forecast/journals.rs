@@ -1,5 +1,5 @@
-//! Adds to a forecast the databases whose copies lack their journals. No record says which path is a database, so the
-//! agent asks the homes.
+//! Adds to a forecast the databases whose journals lie in a container, where no copy reaches them. That container has
+//! started under version 0.5.0, or before its file was a database. No record says so, so the agent asks the homes.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -7,18 +7,17 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataOwner, VolumeName};
+use dunlin_gossip::model::{DataOwner, ServiceKey, VolumeName};
 
 use super::{DataAction, Risk, Supposed, Survival};
-use crate::data::deploy::journals::{describe_remedy, list_lone_mounts};
 use crate::view::View;
+use crate::view::journals::list_lone_mounts;
 use crate::view::mounts::is_within;
 
 /// A path that a service mounts into a folder of the container's own.
 #[derive(Clone, Debug)]
 pub struct LoneMount {
-    stack: String,
-    target: String,
+    service: ServiceKey,
     /// The path on its home.
     pub path: String,
 }
@@ -34,21 +33,22 @@ impl Supposed {
         let mut mounts: BTreeMap<NodeId, Vec<LoneMount>> = BTreeMap::new();
         for (key, current) in view.services() {
             let spec = &current.service.spec;
-            for (source, target) in list_lone_mounts(spec) {
+            for (source, _) in list_lone_mounts(spec) {
                 let shipped = view.current_data(&DataOwner::File { stack: key.stack.clone(), source: source.clone() });
                 let path = shipped.map_or(source, |(copy, _)| copy.0.clone());
                 let Some(root) = copied.iter().find(|root| is_within(&path, root)) else { continue };
                 let is_tied = view.ties(key, spec).iter().any(|name| is_within(&path, &name.0));
                 if is_tied && let Some(home) = view.volumes().get(&VolumeName(root.to_string())) {
-                    mounts.entry(home.node).or_default().push(LoneMount { stack: key.stack.to_string(), target, path });
+                    mounts.entry(home.node).or_default().push(LoneMount { service: key.clone(), path });
                 }
             }
         }
         mounts
     }
 
-    /// Records that a stack would not survive, because a lone mount is an SQLite database.
-    pub fn record_missing_journal(&mut self, LoneMount { stack, target, path }: LoneMount) {
+    /// Records that a stack would not survive, because a lone mount has its journal in the container.
+    pub fn record_missing_journal(&mut self, LoneMount { service, path }: LoneMount) {
+        let stack = service.stack.to_string();
         let index = self.applications.iter().position(|it| it.stack == stack).unwrap_or(self.applications.len());
         if index == self.applications.len() {
             self.applications.push(Survival { stack, ..Survival::default() });
@@ -59,7 +59,7 @@ impl Supposed {
         application.restarts_after_s = 0;
         application.risks.push(Risk {
             why: format!("{path} may lose rows or be corrupt, because its SQLite journal has no copy"),
-            remedy: describe_remedy(&target),
+            remedy: format!("dunlin restart {service} # its next container keeps the journal in a volume"),
         });
     }
 }

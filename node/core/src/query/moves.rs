@@ -95,7 +95,7 @@ pub fn moves(node: &Node) -> Vec<(MoveRow, Option<(NodeId, MoveId)>)> {
 /// The path by which services mount data. For a shipped file, that is its source.
 fn mounted_path<'a>(view: &'a View, name: &'a VolumeName) -> &'a str {
     match view.volumes().get(name).and_then(|home| home.implicit.as_ref()) {
-        Some(ImplicitData { owner: DataOwner::File { source, .. }, .. }) => source,
+        Some(ImplicitData { owner: DataOwner::File { source, .. }, .. }) if name.is_folder() => source,
         _ => &name.0,
     }
 }

@@ -249,7 +249,7 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
                 .collect(),
             created_for: home.implicit.as_ref().map(|implicit| match &implicit.owner {
                 DataOwner::Volume { replica, target } => format!("{}:{target}", replica_text(view, replica)),
-                DataOwner::File { source, .. } => source.clone(),
+                DataOwner::File { source, .. } => source.replace("/-journal", "-journal"),
             }),
         }
     };

@@ -147,8 +147,10 @@ impl View {
         groups.find(|(_, group)| group.members.get(volume) == Some(&home.since))
     }
 
-    /// The protection of a volume, unless it is off.
+    /// The protection of a volume, unless it is off. A journal has that of its database.
     pub(crate) fn protection_of(&self, volume: &VolumeName) -> Option<&Protection> {
+        let owner = self.volumes.get(volume).and_then(|home| Some(&home.implicit.as_ref()?.owner));
+        let volume = owner.and_then(|owner| self.locate_database(owner)).map_or(volume, |(database, _)| database);
         let protections = &self.copies.protections;
         let protection = protections.get(&Some(volume.clone())).or_else(|| protections.get(&None));
         protection.filter(|protection| protection.level != ProtectionLevel::Off)

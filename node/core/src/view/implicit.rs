@@ -16,6 +16,7 @@ use dunlin_placement as placement;
 use dunlin_placement::ConstraintSet;
 
 use super::View;
+use crate::view::journals::find_database;
 use crate::view::mounts::mounts_implicitly;
 
 /// The volumes and files of each owner.
@@ -133,10 +134,13 @@ impl View {
         let is_own = |home: &Home| {
             home.implicit.as_ref().is_some_and(|data| match data.owner {
                 DataOwner::Volume { .. } => true,
+                // A journal follows its database.
+                DataOwner::File { .. } if find_database(&data.owner).is_some() => false,
                 DataOwner::File { .. } => data.writer.as_ref() == Some(&service.service),
             })
         };
-        data.sort_by_key(|(_, home)| !is_own(home));
+        let is_journal = |home: &Home| home.implicit.as_ref().is_some_and(|it| find_database(&it.owner).is_some());
+        data.sort_by_key(|(_, home)| (!is_own(home), is_journal(home)));
         // A service waits for the data that it wrote, but another service's write must not leave it without a node.
         let mut node = spec.data(&service.stack).find_map(|volume| Some(self.volumes.get(&volume)?.node));
         let can_gather = can_share_node(spec, mode);

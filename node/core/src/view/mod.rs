@@ -20,6 +20,7 @@ mod http;
 pub(crate) mod implicit;
 mod in_force;
 mod job;
+pub mod journals;
 mod manifest;
 mod memory;
 mod migration;

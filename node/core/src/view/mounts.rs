@@ -10,6 +10,8 @@ use dunlin_gossip::model::{
     Volume, VolumeName, Workload,
 };
 
+use super::journals::{find_database, list_lone_mounts};
+
 /// Returns the bind mounts, each with its [`normalize`]d host path. The cluster's Docker socket is none: every node
 /// provides it.
 pub(crate) fn binds(spec: &ServiceSpec) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
@@ -94,7 +96,10 @@ pub(crate) fn mounts_implicitly(spec: &ServiceSpec, owner: &DataOwner) -> bool {
                 && !is_cache(&spec.caches, target)
                 && !is_provided(&spec.workload, target)
         }
-        DataOwner::File { source, .. } => shipped_files(spec).any(|(path, _)| path == *source),
+        DataOwner::File { source, .. } => match find_database(owner) {
+            Some(database) => list_lone_mounts(spec).any(|(path, _)| path == database),
+            None => shipped_files(spec).any(|(path, _)| path == *source),
+        },
     }
 }
 

@@ -18,7 +18,7 @@ mod facts;
 mod head;
 mod image_env;
 mod image_volumes;
-mod journals;
+pub(crate) mod journals;
 mod labels;
 mod logins;
 mod long_calls;
@@ -111,8 +111,8 @@ pub(crate) struct Engine {
     is_podman: AtomicBool,
     is_runtime_hung: AtomicBool,
     warnings: warnings::Warnings,
-    /// Held while journals are taken out of containers.
-    saving_journals: tokio::sync::Mutex<()>,
+    /// Held while the journals of databases are moved, or their records change.
+    pub(super) saving_journals: tokio::sync::Mutex<()>,
     pulls: Pulls,
     pulled: Arc<pulled::PulledImages>,
     logins: logins::Logins,

@@ -7,6 +7,7 @@ pub(crate) mod bridge;
 pub(crate) mod calls;
 pub mod comparison;
 pub(crate) mod configs;
+pub(crate) mod databases;
 pub(crate) mod dns;
 mod edits;
 pub(crate) mod engine;

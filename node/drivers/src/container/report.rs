@@ -83,10 +83,7 @@ impl Drivers {
         for image in &inquiry.images {
             image_volumes.extend(engine.find_image_volumes(&docker, image).await.map(|paths| (image.clone(), paths)));
         }
-        let files = findings.iter().filter(|(_, found)| found.as_ref().is_some_and(|found| found.kind == Kind::File));
-        let files = files.map(|(name, _)| name.0.clone()).collect();
-        let databases = blocking(move || Ok(paths::select_databases(files))).await.unwrap_or_default();
-        Report { findings, containers, image_volumes, renamed, databases, memory }
+        Report { findings, containers, image_volumes, renamed, memory }
     }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::Difference;
 use super::events::Event;
-use super::project::SQLITE_FILE;
 use super::reports::LOST_LAST;
 use super::side::Runner;
 
@@ -22,14 +21,6 @@ const ALLOWED: &[Allowed] = &[
         reason: "only volumes and mounted paths have a copy",
         covers: |difference| {
             difference.has_moved && difference.aspect == "container" && difference.only_dunlin == ["new"]
-        },
-    },
-    Allowed {
-        manual: "Files outside of volumes stay on their host.",
-        reason: "SQLite's journal is such a file, and the deploy has warned of that",
-        covers: |difference| {
-            let is_loss = difference.service == SQLITE_FILE.name && difference.aspect == "rows";
-            is_loss && is_takeover(difference) && difference.deploy_output.contains("SQLite's journal")
         },
     },
     Allowed {
@@ -57,11 +48,6 @@ const ALLOWED: &[Allowed] = &[
         manual: "A copy can hold up a busy container.",
         reason: "a copy needs a moment without writes, and a quota interrupts no call",
         covers: |difference| difference.aspect == "other CPU quota" && difference.only_dunlin == ["for a moment"],
-    },
-    Allowed {
-        manual: "A copy can hold up a busy container.",
-        reason: "a writer that never pauses would get no copy on a host without CPU limits",
-        covers: |difference| difference.aspect == "interrupted call" && difference.has_announced_freeze,
     },
     Allowed {
         manual: "A copy marks its volume or folder",

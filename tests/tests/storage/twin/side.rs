@@ -28,8 +28,6 @@ pub(super) struct Side {
     pub(super) runner: Runner,
     pub(super) site: Site,
     pub(super) reports: Reports,
-    /// All that the deploys have printed.
-    pub(super) deploy_output: String,
 }
 
 impl Side {
@@ -57,7 +55,7 @@ impl Side {
 
         project.import_images(&site);
         let reports = Reports::listen(&site.laptop);
-        Self { project, runner, site, reports, deploy_output: String::new() }
+        Self { project, runner, site, reports }
     }
 
     /// Writes the project's folder on the first host, with version 1.
@@ -87,8 +85,7 @@ impl Side {
     }
 
     pub(super) fn deploy(&mut self, version: u32) {
-        let printed = self.try_deploy(version).unwrap_or_else(|printed| panic!("{:?}: {printed}", self.runner));
-        self.deploy_output += &printed;
+        self.try_deploy(version).unwrap_or_else(|printed| panic!("{:?}: {printed}", self.runner));
     }
 
     /// Returns what the deploy has printed, as an error if it has failed.
@@ -150,13 +147,6 @@ impl Side {
             let lag = self.measure_lag()?;
             if lag < waited { Ok(()) } else { Err(format!("a copy is {lag:?} behind")) }
         });
-    }
-
-    /// Hosts with systemd lack the CPU controller if the test machine has bound that to cgroup v1.
-    pub(super) fn has_announced_freeze(&self) -> bool {
-        let home = self.home();
-        home.sh("docker info --format '{{.CPUCfsQuota}}'") == "false"
-            && home.sh("dunlin volume ls 2>&1").contains("their writes did not pause")
     }
 
     /// The age of the oldest copy. It is an error if some data lacks its protection.

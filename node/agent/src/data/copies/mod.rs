@@ -6,6 +6,7 @@ mod feed;
 pub(crate) mod history;
 mod holder;
 pub(crate) mod host_paths;
+mod journals;
 pub(crate) mod lag;
 mod link;
 mod long_pauses;

@@ -166,7 +166,7 @@ impl Attempt {
             let is_mounted = move |agent: &mut Agent| agent.node.view().services_mounting(&name).next().is_some();
             if drivers.find_journal(&place).await?.is_some() && self.copier.ask(is_mounted).await? {
                 return Err(MoveFailure::Permanent(format!(
-                    "{place:?} would lose the rows in SQLite's journal; mount a folder with it, not the file"
+                    "{place:?} would lose the rows in SQLite's journal; start its service once, and move it again"
                 )));
             }
         }

@@ -91,7 +91,7 @@ impl Copier {
             for (name, place) in &present {
                 if self.drivers.keeps_rows_in_journal(place).await? {
                     return Err(MoveFailure::Permanent(format!(
-                        "no point has the rows in SQLite's journal of {name}, because it is mounted as a single file"
+                        "no point has the rows in SQLite's journal of {name}, which lies in its container"
                     )));
                 }
             }

@@ -98,13 +98,19 @@ pub(in crate::command) fn read_file(container: &str, path: &str) -> io::Result<V
     Ok(content)
 }
 
+/// Unpacks a tar archive at the root of a container.
+pub(in crate::command) fn write_files(container: &str, archive: &[u8]) -> io::Result<()> {
+    send("PUT", &format!("containers/{container}/archive?path=/"), archive, Some(READ_FILE)).map(drop)
+}
+
 struct Answer {
     body: BufReader<UnixStream>,
     is_podman: bool,
 }
 
 /// Sends a request. It uses HTTP/1.0, so that the body is not chunked and ends with the connection.
-fn send(method: &str, path: &str, body: &str, within: Option<Duration>) -> io::Result<Answer> {
+fn send(method: &str, path: &str, body: impl AsRef<[u8]>, within: Option<Duration>) -> io::Result<Answer> {
+    let body = body.as_ref();
     let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
     let host = host.as_deref().unwrap_or("unix:///var/run/docker.sock");
     let socket =
@@ -112,7 +118,7 @@ fn send(method: &str, path: &str, body: &str, within: Option<Duration>) -> io::R
     let mut stream = UnixStream::connect(socket).map_err(|error| io::Error::other(format!("{socket}: {error}")))?;
     stream.set_read_timeout(within)?;
     let head = format!("host: docker\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
-    stream.write_all(format!("{method} /{path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
+    stream.write_all(&[format!("{method} /{path} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(), body].concat())?;
     let mut answer = BufReader::new(stream);
     let mut status = String::new();
     answer.read_line(&mut status)?;

@@ -1,15 +1,21 @@
 //! Takes the stack of a failed move away, so that Compose's containers may start again.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Ack, GetStatus, ListAllocations, ListVolumes, RemoveBody, RemoveStack, RemoveVolume, VolumeRow};
 use dunlin_core::text::quoted;
+use dunlin_core::view::journals::{JOURNAL_ENDINGS, is_journal_of};
 use dunlin_core::view::mounts::is_within;
+use dunlin_gossip::model::VolumeName;
 
 use super::containers::{self, Container, retry};
 use super::is_deployed;
 use crate::client::Client;
+use crate::command::image::engine;
 use crate::failure::{Failure, Kind};
 use crate::render::progress::{print_note, with_logged_progress};
 
@@ -48,6 +54,14 @@ pub(super) fn remove_stack(client: &Client, stack: &str, earlier_homes: &BTreeSe
         return Err(Failure::new(Kind::Failed, what, remedy));
     }
 
+    for row in rows.iter().filter(|row| row.node_id == me.node) {
+        return_journal(&row.volume, &parked).map_err(|error| {
+            let what =
+                format!("Compose's containers stay stopped, because they lack the rows in {}: {error}", row.volume);
+            Failure::new(Kind::Failed, what, format!("run `dunlin move-in {stack}` again, as root"))
+        })?;
+    }
+
     // A deploy trusts a recorded home, and would no longer notice that Compose writes there.
     for row in rows.iter().filter(|row| !earlier_homes.contains(&row.volume) && row.mounted_by.is_empty()) {
         if is_mounted(row, &parked) {
@@ -55,6 +69,38 @@ pub(super) fn remove_stack(client: &Client, stack: &str, earlier_homes: &BTreeSe
         } else if let Some(place) = row.created_for.as_ref().filter(|_| row.stack.as_deref() == Some(stack)) {
             print_note(&format!("note: the stack's writes to {place} stay in {} on {}", row.volume, row.node));
             forget(client, row);
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the journal in each container that mounts a database by the one in this volume, if that is the database's.
+/// The container's own is outdated, and would corrupt the file. An empty file stands for a missing journal.
+fn return_journal(volume: &str, parked: &[Container]) -> io::Result<()> {
+    for container in parked {
+        for (target, mount) in container.mounts.iter().filter(|(_, mount)| mount.is_writable) {
+            if !is_journal_of(&VolumeName(volume.to_owned()), &VolumeName(mount.source.clone())) {
+                continue;
+            }
+
+            let described = engine::call("GET", &format!("volumes/{volume}"), "", WRITE_TIMEOUT)?;
+            let folder = Path::new(described["Mountpoint"].as_str().ok_or(ErrorKind::InvalidData)?);
+            let name = mount.source.rsplit('/').next().unwrap_or_default();
+            let database = fs::metadata(&mount.source)?;
+            let mut archive = tar::Builder::new(Vec::new());
+            for ending in JOURNAL_ENDINGS {
+                let path = folder.join(format!("{name}{ending}"));
+                let journal = match path.symlink_metadata() {
+                    Ok(journal) if journal.is_file() => fs::read(path)?,
+                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                    Ok(_) | Err(_) => Vec::new(),
+                };
+                let mut header = tar::Header::new_gnu();
+                header.set_metadata(&database);
+                header.set_size(journal.len() as u64);
+                archive.append_data(&mut header, format!("{}{ending}", target.trim_start_matches('/')), &*journal)?;
+            }
+            engine::write_files(&container.id, &archive.into_inner()?)?;
         }
     }
     Ok(())

@@ -176,7 +176,7 @@ impl Restore<'_> {
         match self.scope {
             Scope::All => true,
             Scope::Stack(stack) => self.saved.stacks.get(stack).is_some_and(|it| belongs_to(volume, home, stack, it)),
-            Scope::Volume(wanted) => are_nested(wanted, volume),
+            Scope::Volume(wanted) => are_nested(wanted, volume) || self.view.are_paired(volume, wanted),
         }
     }
 

@@ -172,9 +172,6 @@ pub struct Report {
     /// The writers that have one of [`Inquiry::written`] under an earlier name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renamed: Vec<RenamedMount>,
-    /// The queried paths that are SQLite databases.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub databases: BTreeSet<String>,
     /// The answer for each of [`Inquiry::folders`]: none for a file, and for a folder on a disk. Version 0.5.0 gives no
     /// answers, so its folders count as data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

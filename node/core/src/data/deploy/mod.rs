@@ -8,7 +8,7 @@
 //!
 //! Reading order: `facts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity`
 //! (services keep their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the
-//! changed specifications), `ties` (services that stay on their host), `notes`, `journals`, `protection`, `unnamed`,
+//! changed specifications), `ties` (services that stay on their host), `notes`, `protection`, `unnamed`,
 //! `other_stacks` and `obstacles` (the messages).
 
 mod apply;
@@ -17,7 +17,6 @@ pub(crate) mod facts;
 mod found_images;
 mod holders;
 pub(crate) mod host_paths;
-pub(crate) mod journals;
 mod last_deploy;
 mod layout;
 mod notes;
@@ -214,7 +213,6 @@ impl Deploy {
         notes.extend(Ties { rules: &rules, treatments: &treatments, found: &found }.apply(&mut services));
         notes.extend(notes::about_paths(&rules, &treatments, &services));
         notes.extend(other_stacks::name_sharers(&self.stack, &services, cluster));
-        notes.extend(journals::warn(&self, survey));
         notes.extend(notes::about_found(&found, cluster, survey));
         let homes = self.found_homes(&services, found, survey);
         let (running, in_the_way) = notes::about_compose(&self.stack, &homes, cluster, survey);

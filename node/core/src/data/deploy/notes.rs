@@ -11,7 +11,6 @@ use dunlin_gossip::model::{FileTree, Service, ServiceKey, ServiceName, StackName
 
 use super::facts::{Cluster, Report, Survey};
 use super::host_paths::{is_pinned, list_left_behind};
-use super::journals::describe_danger;
 use super::paths::{Rules, Treatment, kind};
 use super::{FoundHome, Obstacle, SharedData};
 use crate::contract::Message;
@@ -31,8 +30,6 @@ pub enum Note {
     Found { volume: VolumeName, node: String },
     /// Data that was found has a file that may be too large for the pause of a copy.
     SlowToCopy(SlowFile),
-    /// A service mounts an SQLite database without its folder, so the journal lies in the container.
-    JournalStaysBehind { path: String, target: String },
     /// These nodes did not report whether they have a volume or folder that now starts empty.
     NotAsked { volume: VolumeName, nodes: Vec<String> },
     /// An operator declared a node as the home of a volume or folder, but the node does not have it.
@@ -399,7 +396,6 @@ impl fmt::Display for Note {
                 "{path:?} on {file_system} may be too large to copy while it changes; backups then need \
                  x-dunlin.copy_pause"
             ),
-            Self::JournalStaysBehind { path, target } => f.write_str(&describe_danger(path, target)),
             Self::FolderForFile { path } => {
                 write!(f, "{path} does not exist and becomes a folder; if a file is meant, create it and deploy again")
             }

@@ -16,7 +16,6 @@ use crate::view::mounts::{self, is_within};
 
 mod continuity;
 mod existing;
-mod journals;
 mod memory;
 mod portable;
 mod ties;

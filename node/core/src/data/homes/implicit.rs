@@ -42,7 +42,9 @@ pub(crate) fn plan_first_write(cluster: Snapshot<'_>, written: &WrittenData, wal
     let is_superseded = is_of_job || is_unmounted || has_continued_without(cluster, written);
     let mut homes = Vec::new();
     if !is_superseded {
-        let earlier = cluster.view.data_of(&owner).filter(|(_, home)| home.node == cluster.me);
+        // An operator has given the database to this node without its journal.
+        let has_database = cluster.view.locate_database(&owner).is_some_and(|(_, home)| home.node == cluster.me);
+        let earlier = cluster.view.data_of(&owner).filter(|(_, home)| has_database || home.node == cluster.me);
         homes.extend(earlier.filter_map(|(volume, home)| set_superseded(volume, home, true)));
     }
     let stack = owner.stack().clone();
@@ -164,7 +166,11 @@ pub(crate) fn has_other_writer(cluster: Snapshot<'_>, id: AllocId) -> bool {
 /// The warning for scaling up a service that is tied to an unnamed volume.
 pub(crate) fn warn_of_scaling(view: &View, service: &ServiceKey, replicas: u32) -> Option<String> {
     let spec = &view.services().get(service)?.service.spec;
-    let volume = view.implicit_ties(service, spec).into_iter().find(|volume| !volume.is_folder() && replicas > 1)?;
+    let is_unnamed = |volume: &VolumeName| {
+        let implicit = view.volumes().get(volume).and_then(|home| home.implicit.as_ref());
+        implicit.is_some_and(|implicit| matches!(implicit.owner, DataOwner::Volume { .. }))
+    };
+    let volume = view.implicit_ties(service, spec).into_iter().find(|volume| is_unnamed(volume) && replicas > 1)?;
     Some(format!("with several replicas, {service} no longer waits for the host that has volume {volume}"))
 }
 
@@ -183,6 +189,7 @@ pub(crate) fn mounts_for_start(cluster: Snapshot<'_>, replica: &ReplicaKey, serv
     ImplicitMounts {
         recorded,
         written_files: written_files(view, &replica.service.stack, service),
+        written_paths: view.list_written_paths(&replica.service, &service.spec),
         originals: list_mounted(view, &replica.service, &service.spec),
         caches: service.spec.caches.clone(),
         is_job: mode.job().is_some(),

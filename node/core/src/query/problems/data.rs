@@ -14,6 +14,7 @@ use crate::query::SubjectKind;
 use crate::text::home_name;
 use crate::text::listed;
 use crate::view::implicit::{is_superseded, may_tie};
+use crate::view::journals::find_database;
 use crate::view::mounts::is_provided;
 use crate::view::{InForce, View};
 
@@ -75,7 +76,7 @@ fn is_single(view: &View, key: &ServiceKey, current: &InForce, owner: &DataOwner
 fn of_separate_file(view: &View, key: &ServiceKey, current: &InForce) -> Option<ProblemRow> {
     let owners = view.owners_in(key, &current.service.spec).filter(|owner| may_tie(owner, current.service.mode));
     owners.filter(|owner| !is_single(view, key, current, owner)).find_map(|owner| {
-        let DataOwner::File { source, .. } = owner else { return None };
+        let (DataOwner::File { source, .. }, None) = (owner, find_database(owner)) else { return None };
         let (_, home) = view.current_data(owner)?;
         view.of_service(key).find(|(node, _, alloc)| alloc.phase.is_live() && *node != home.node)?;
         let text = format!(

@@ -69,7 +69,7 @@ impl Engine {
                     self.remove(&made.id).await;
                     return Err(error);
                 }
-                if let Err(failure) = self.provide_journals(&docker, spec, &made.id).await {
+                if let Err(failure) = self.complete_databases(&docker, spec, &made.id).await {
                     self.remove(&made.id).await;
                     return Err(CreateError::Failed(failure));
                 }
@@ -99,6 +99,7 @@ impl Engine {
         self.mount_configs(spec, body).await.map_err(CreateError::Failed)?;
         self.join_peers(spec, body).await.map_err(CreateError::Failed)?;
         let unnamed = self.mount_unnamed(docker, spec, body).await?;
+        Box::pin(self.mount_databases(docker, spec, body, &unnamed.covered)).await.map_err(CreateError::Failed)?;
         self.set_address(docker, spec, body).await.map_err(CreateError::Failed)?;
         self.save_options(spec).await.map_err(CreateError::Failed)?;
         Ok(unnamed)

@@ -1,13 +1,11 @@
-//! Hands the journal of a database that is mounted as a single file from one container of a replica to the next.
+//! Takes the journal of a mounted file out of a container that has it in its own files.
 //!
-//! SQLite writes `NAME-wal` or `NAME-journal` beside its file, and so into the container's own layer. Without it, the
-//! database lacks committed rows or is corrupt. A journal corrupts any other state of the database, though. So one
-//! copy counts at a time, in a container or an archive, and only an unchanged file gets it back.
+//! That container has started under Compose or version 0.5.0, or before its file was a database. The journal waits in an archive
+//! until the next start puts it into [its volume](crate::container::databases), if the file is unchanged.
 
 mod archive;
-mod records;
+pub(crate) mod records;
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,16 +15,19 @@ use bollard::models::{ContainerSummary, MountPoint};
 use dunlin_core::contract::{MoveFailure, NodeEvent, StartFailure, StartSpec};
 use dunlin_core::data::deploy::SQLITE;
 use dunlin_core::view::mounts::is_within;
-use dunlin_gossip::model::{ContainerOption, FaultKind, MountSource, ReplicaKey, Slot};
-use records::{Archive, MountedFile};
+use dunlin_gossip::model::{FaultKind, ReplicaKey, Slot};
+use jiff::Timestamp;
+use records::MountedFile;
+use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
 use super::{Engine, LABEL};
 use crate::Drivers;
 use crate::blocking::blocking;
 use crate::container::calls::{CALL_TIMEOUT, call, status, text};
+use crate::container::databases::JournalFolder;
 use crate::container::guard::kill_now;
-use crate::container::report::{PATH_TIMEOUT, label, list_written_paths};
+use crate::container::report::{OURS, PATH_TIMEOUT, label, list_written_paths};
 use crate::paths::read_head;
 
 /// The place in SQLite's header that is 2 in WAL mode.
@@ -95,7 +96,7 @@ impl Engine {
                     self.on_records(&file, |file, folder| file.record_exit(folder, exit)).await?;
                 }
             }
-            Ok::<(), Error>(())
+            self.record_databases(&docker, id).await
         };
         if let Err(error) = call(recorded).await {
             tracing::warn!(id, %error, "cannot record the state of a container's mounted files");
@@ -121,7 +122,15 @@ impl Engine {
 
     /// Moves a file's journal from its container to an archive. False if the container still runs.
     async fn save_journal(&self, docker: &Docker, file: &MountedFile) -> Result<bool, Error> {
-        let _alone = self.saving_journals.lock().await;
+        self.save_journal_alone(docker, file, &self.saving_journals.lock().await).await
+    }
+
+    async fn save_journal_alone(
+        &self,
+        docker: &Docker,
+        file: &MountedFile,
+        _alone: &MutexGuard<'_, ()>,
+    ) -> Result<bool, Error> {
         if !self.on_records(file, MountedFile::is_recorded).await? {
             return Ok(true);
         }
@@ -140,10 +149,7 @@ impl Engine {
                         .save_archive(folder, |to| archive::download(&docker, file, &mounts, to))
                 });
                 if let Some(displaced) = saved.await? {
-                    self.report_set_aside(file, &displaced);
-                }
-                if let Some(missed) = self.on_records(file, MountedFile::find_missed_archive).await? {
-                    self.report_set_aside(file, &missed);
+                    self.report_journal(&file.source, &displaced);
                 }
             }
         }
@@ -151,78 +157,108 @@ impl Engine {
         Ok(true)
     }
 
-    /// Records the files of a new container, and gives it their saved journals.
-    pub(super) async fn provide_journals(
+    /// Archives the journals that the stopped containers of any service have for a file.
+    pub(crate) async fn save_journals_of(
+        &self,
+        docker: &Docker,
+        file: &str,
+        alone: &MutexGuard<'_, ()>,
+    ) -> Result<(), Error> {
+        for mounted in self.list_mounts_of(file.as_ref()).await? {
+            self.save_journal_alone(docker, &mounted, alone).await?;
+        }
+        Ok(())
+    }
+
+    /// Archives the journal that the last container of Compose has left for a file, if nothing has changed that since.
+    pub(crate) async fn save_foreign_journal(
+        &self,
+        docker: &Docker,
+        replica: &ReplicaKey,
+        source: &str,
+        containers: &[ContainerSummary],
+        alone: &MutexGuard<'_, ()>,
+    ) -> Result<(), Error> {
+        let mut exited = Vec::new();
+        for container in containers.iter().filter(|container| label(container, OURS).is_none()) {
+            let (Some(id), Some(mounts)) = (&container.id, &container.mounts) else { continue };
+            if !list_written_paths(mounts).iter().any(|(path, _)| path == source) {
+                continue;
+            }
+            let state = call(self.inspect(docker, id)).await?.state.unwrap_or_default();
+            let finished_at = state.finished_at.and_then(|time| time.parse::<Timestamp>().ok());
+            let file = self.find_files(replica, id, mounts).await?.into_iter().find(|file| file.source == source);
+            exited.extend(finished_at.filter(|_| state.running != Some(true)).zip(file));
+        }
+
+        let Some((finished_at, file)) = exited.into_iter().max_by_key(|(time, _)| *time) else { return Ok(()) };
+        // The time of the last change would not do, because the first cut marks the file.
+        let metadata = tokio::fs::metadata(source).await?;
+        let mut times = [metadata.modified(), metadata.created()].into_iter().flatten();
+        if times.all(|time| Timestamp::try_from(time).is_ok_and(|time| time <= finished_at)) {
+            self.on_records(&file, MountedFile::record).await?;
+            self.save_journal_alone(docker, &file, alone).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates the links to the databases of a new container, and records its other files that may become databases.
+    pub(super) async fn complete_databases(
         &self,
         docker: &Docker,
         spec: &StartSpec,
         id: &str,
     ) -> Result<(), StartFailure> {
-        let mounts = spec.workload.mounts();
-        let writes_to_host =
-            mounts.iter().any(|mount| !mount.read_only && matches!(mount.source, MountSource::Host(_)));
-        if !writes_to_host || spec.workload.options().contains(&ContainerOption::ReadOnly) {
-            return Ok(());
-        }
-
-        let provided = async {
+        let completed = async {
             let mounts = call(self.inspect(docker, id)).await?.mounts.unwrap_or_default();
-            for file in self.find_files(&spec.replica, id, &mounts).await? {
-                self.provide_journal(docker, &file).await?;
-            }
-            Ok(())
+            self.link_databases(docker, id, &mounts).await?;
+            Ok(self.record_files(&spec.replica, id, &mounts).await?)
         };
-        provided.await.map_err(|error: Error| {
+        completed.await.map_err(|error: Error| {
             StartFailure::Other(format!("cannot keep the journal of a mounted file: {}", text(&error)))
         })
     }
 
-    /// Prepares the journals for a container's next start. False if it has one that no longer fits its database, because
-    /// nothing can delete a file in a stopped container.
-    pub(super) async fn renew_journals(
-        &self,
-        docker: &Docker,
-        replica: &ReplicaKey,
-        id: &str,
-        mounts: &[MountPoint],
-    ) -> Result<bool, Error> {
-        let recorded = self.list_mounted_files(id).await?;
+    /// Records the files beside which a container that is about to start could write a journal into its own files.
+    pub(super) async fn record_files(&self, replica: &ReplicaKey, id: &str, mounts: &[MountPoint]) -> io::Result<()> {
         for file in self.find_files(replica, id, mounts).await? {
-            if let Some(before) = recorded.iter().find(|before| before.target == file.target) {
-                if self.on_records(before, |before, _| Ok(before.is_unchanged())).await? {
-                    continue;
-                }
-                self.save_journal(docker, before).await?;
-            }
-            let has_archive = self.find_archive(file.source.as_ref()).await?.is_some();
-            if !has_archive && archive::has_journal(docker, &file).await? {
-                return Ok(false);
-            }
-            self.provide_journal(docker, &file).await?;
-        }
-        Ok(true)
-    }
-
-    async fn provide_journal(&self, docker: &Docker, file: &MountedFile) -> Result<(), Error> {
-        let found = self.on_records(file, MountedFile::check_archive).await?;
-        match &found {
-            Archive::Absent => {}
-            Archive::SetAside(path) => self.report_set_aside(file, path),
-            Archive::Matching(path) => {
-                self.long_call(docker, |docker| archive::upload(docker, file, path)).await?;
-                self.sync_layers().await?;
-            }
-        }
-
-        self.on_records(file, MountedFile::record).await?;
-        if let Archive::Matching(path) = found {
-            tracing::info!(?path, file.source, "deletes a saved journal; the next container has it");
-            self.on_records(file, MountedFile::remove_archive).await?;
-        } else if let Some(path) = self.find_archive(file.source.as_ref()).await? {
-            // The search follows the record, so that `save_journal` reports each archive that comes too late for it.
-            self.report_set_aside(file, &path);
+            self.on_records(&file, MountedFile::record).await?;
         }
         Ok(())
+    }
+
+    /// Puts the archived journal of a database into its volume. One that no longer fits the file is set aside.
+    pub(crate) async fn import_archive(
+        &self,
+        replica: &ReplicaKey,
+        target: &str,
+        folder: JournalFolder,
+    ) -> io::Result<()> {
+        let records = self.dirs.journals();
+        let source = folder.file.display().to_string();
+        let mount = (name_owner(replica), source.clone(), target.to_owned());
+        let import = move || {
+            let mut set_aside = Vec::new();
+            if let Some(archive) = records::find_archive(&records, &folder.file)? {
+                set_aside.extend(folder.set_aside()?);
+                folder.unpack(&archive)?;
+                tracing::info!(?archive, file = ?folder.file, "deletes an archived journal, which is in its volume now");
+                records::remove_archive(&archive)?;
+            }
+            if let Some(file) = MountedFile::find(&mount.0, "", mount.1, mount.2) {
+                set_aside.extend(file.retire_archive(&records)?);
+            }
+            Ok(set_aside)
+        };
+        for archive in blocking(import).await? {
+            self.report_journal(&source, &archive);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn report_journal(&self, file: &str, archive: &Path) {
+        let archive = archive.display().to_string();
+        self.warnings.send(NodeEvent::JournalSetAside { file: file.to_owned(), archive });
     }
 
     async fn list_mounts_of(&self, file: &Path) -> io::Result<Vec<MountedFile>> {
@@ -231,20 +267,10 @@ impl Engine {
         blocking(move || MountedFile::list_at(&folder, &file)).await
     }
 
-    async fn find_archive(&self, file: &Path) -> io::Result<Option<PathBuf>> {
+    pub(crate) async fn find_archive(&self, file: &Path) -> io::Result<Option<PathBuf>> {
         let folder = self.dirs.journals();
         let file = file.to_owned();
         blocking(move || records::find_archive(&folder, &file)).await
-    }
-
-    /// Makes an upload survive a power cut, as far as the agent can open the engine's folder.
-    async fn sync_layers(&self) -> Result<(), Error> {
-        let Some(folder) = self.describe().await?.image_dir.clone() else { return Ok(()) };
-        let synced = blocking(move || match File::open(folder) {
-            Ok(folder) => Ok(nix::unistd::syncfs(folder)?),
-            Err(_) => Ok(()),
-        });
-        Ok(synced.await?)
     }
 
     /// Records the files of a running container, unless the agent that created it has done so.
@@ -283,11 +309,6 @@ impl Engine {
         })
         .await
     }
-
-    fn report_set_aside(&self, file: &MountedFile, archive: &Path) {
-        let archive = archive.display().to_string();
-        self.warnings.send(NodeEvent::JournalSetAside { file: file.source.clone(), archive });
-    }
 }
 
 fn blame_journal(root: &Path, error: &Error) -> MoveFailure {
@@ -311,19 +332,22 @@ impl Drivers {
         found.await.map_err(|error| blame_journal(root, &error))
     }
 
+    /// True if a path is an SQLite database whose journal lies in a container or an archive.
+    pub async fn has_stranded_journal(&self, path: &Path) -> bool {
+        let engine = &self.shared.engine;
+        let file = path.to_owned();
+        blocking(move || read_head(&file)).await.is_ok_and(|head| head.starts_with(SQLITE))
+            && (engine.list_mounts_of(path).await.is_ok_and(|mounts| !mounts.is_empty())
+                || engine.find_archive(path).await.is_ok_and(|archive| archive.is_some()))
+    }
+
     /// True if a root is a database whose committed rows can wait in a container or an archive, and so miss a copy.
     ///
     /// # Errors
-    /// The root or the records of journals cannot be read.
+    /// The root cannot be read.
     pub async fn keeps_rows_in_journal(&self, root: &Path) -> Result<bool, MoveFailure> {
-        let engine = &self.shared.engine;
         let file = root.to_owned();
-        let judged = async {
-            let head = blocking(move || read_head(&file)).await?;
-            let is_in_wal_mode = head.starts_with(SQLITE) && head.get(WRITE_VERSION) == Some(&2);
-            Ok(is_in_wal_mode
-                && (!engine.list_mounts_of(root).await?.is_empty() || engine.find_archive(root).await?.is_some()))
-        };
-        judged.await.map_err(|error| blame_journal(root, &error))
+        let head = blocking(move || read_head(&file)).await.map_err(|error| blame_journal(root, &error.into()))?;
+        Ok(head.get(WRITE_VERSION) == Some(&2) && self.has_stranded_journal(root).await)
     }
 }

@@ -52,8 +52,6 @@ pub(crate) enum Misfit {
     Network,
     #[error("its mount at {0} has changed")]
     Mount(String),
-    #[error("it has the journal of a database that has changed")]
-    Journal,
     #[error("the engine cannot start it: {0}")]
     Broken(String),
 }
@@ -122,12 +120,8 @@ impl Engine {
         self.compare_variables(&docker, &found, &body, spec).await?;
         let mounts = found.mounts.clone().unwrap_or_default();
         self.compare_mounts(mounts.clone(), body.host_config.clone().unwrap_or_default()).await?;
-        let journals = self.renew_journals(&docker, &spec.replica, id, &mounts).await;
-        if !journals
-            .map_err(|error| StartFailure::Other(format!("cannot keep the journal of a mounted file: {error}")))?
-        {
-            return Err(Misfit::Journal.into());
-        }
+        let recorded = self.record_files(&spec.replica, id, &mounts).await;
+        recorded.map_err(|error| StartFailure::Other(format!("cannot record its mounted files: {error}")))?;
 
         let networks = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
         self.renew_address(&docker, id, &networks, &body).await?;

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use super::names::{rename, standard_name, with_id};
 use super::{ContainerInfo, Engine, LABEL, RETRY_PAUSE, State};
 use crate::container::calls::call;
+use crate::container::databases::find_link;
 use crate::container::report::label;
 use crate::files::runs::Run;
 
@@ -97,7 +98,8 @@ impl Engine {
         let changes = changes.into_iter().flatten().map(|change| (change.path, change.kind == ChangeType::_2));
         let tmpfs = found.host_config.iter().flat_map(|host| host.tmpfs.iter().flatten()).map(|(target, _)| target);
         let mounts = found.mounts.iter().flatten().filter_map(|mount| mount.destination.as_ref());
-        let targets: Vec<&str> = mounts.chain(tmpfs).map(String::as_str).collect();
+        let links = found.mounts.iter().flatten().filter_map(find_link);
+        let targets: Vec<&str> = mounts.chain(tmpfs).map(String::as_str).chain(links).collect();
         !own_files::select(&changes.collect::<Vec<_>>(), &targets).is_empty()
     }
 

@@ -13,7 +13,7 @@ mod watchlist;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -21,14 +21,16 @@ use std::time::Duration;
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::RemoveVolumeOptions;
 pub(crate) use copies::{provide_copy, update_copies};
-use dunlin_core::contract::{DriverEvent, WrittenData};
-use dunlin_gossip::model::{AllocId, VolumeName};
+use dunlin_core::contract::{DataOrigin, DriverEvent, WrittenData};
+use dunlin_core::view::journals::is_journal_of;
+use dunlin_gossip::model::{AllocId, DataOwner, VolumeName};
 use holders::Holders;
 pub(crate) use holders::is_made_by_holder;
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, sleep};
-pub(crate) use unnamed::UnnamedMounts;
-pub(crate) use watchlist::Watchlist;
+pub(crate) use unnamed::{UnnamedMounts, find_content};
+use watchlist::Entry;
+pub(crate) use watchlist::{Watchlist, fingerprint};
 
 use super::engine::Engine;
 use crate::Shared;
@@ -83,6 +85,38 @@ impl ImplicitData {
     /// Checks at once what an allocation's container has written. Call it after the container's exit.
     pub(super) async fn find_writes_of(&self, alloc: AllocId) -> Vec<WrittenData> {
         self.on_watchlist(move |list| list.report_after_exit(alloc)).await.unwrap_or_default()
+    }
+
+    /// The volume with the journal of a file on this host, if it has no home yet.
+    pub(super) async fn find_journal(&self, owner: DataOwner, file: &str) -> io::Result<Option<VolumeName>> {
+        let origin = Some(DataOrigin::Owner(owner));
+        let file = VolumeName(file.to_owned());
+        let is_wanted = move |entry: &Entry| entry.origin == origin && is_journal_of(&entry.volume, &file);
+        let mut entries = self.on_watchlist(move |list| list.select(is_wanted)).await?;
+        Ok(entries.pop().map(|entry| entry.volume))
+    }
+
+    /// Watches the volume for a journal. If its database has a home, it needs one at once: a journal that exists only
+    /// during a transaction would escape each check.
+    pub(super) async fn watch_journal(
+        &self,
+        volume: VolumeName,
+        owner: DataOwner,
+        alloc: AllocId,
+        path: PathBuf,
+        is_data: bool,
+    ) -> io::Result<()> {
+        let watch = move |list: &Watchlist| {
+            let unwritten = match list.select(|entry| entry.volume == volume)?.pop() {
+                _ if is_data => Vec::new(),
+                Some(known) => known.unwritten,
+                None => vec![watchlist::EMPTY],
+            };
+            let origin = Some(DataOrigin::Owner(owner));
+            let alloc = Some(alloc);
+            list.save(Entry { volume, origin, alloc, path: Some(path), unwritten, since: None, original: None })
+        };
+        self.on_watchlist(watch).await
     }
 
     /// Stops watching a volume or copy, because it has a home or was removed.

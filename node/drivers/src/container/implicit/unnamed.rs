@@ -37,7 +37,7 @@ struct UnwatchedVolume {
 pub(crate) struct UnnamedMounts {
     unwatched: Vec<UnwatchedVolume>,
     /// The paths that dunlin or `volumes_from` has provided.
-    covered: BTreeSet<String>,
+    pub(crate) covered: BTreeSet<String>,
 }
 
 impl Engine {
@@ -238,7 +238,7 @@ fn cannot_watch(error: io::Error) -> CreateError {
 }
 
 /// The folder with a volume's files. `None` if this agent cannot list it: it is not root, or runs in a container.
-pub(super) async fn find_content(docker: &Docker, volume: &VolumeName) -> Result<Option<PathBuf>, Error> {
+pub(crate) async fn find_content(docker: &Docker, volume: &VolumeName) -> Result<Option<PathBuf>, Error> {
     let folder = match call(docker.inspect_volume(&volume.0)).await {
         Ok(found) => PathBuf::from(found.mountpoint),
         Err(Error::JsonDataError { .. }) => return Ok(None),

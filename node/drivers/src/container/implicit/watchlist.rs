@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_atomic_file::ignore_missing;
 use dunlin_core::contract::{DataOrigin, WrittenData};
+use dunlin_core::view::journals::{JOURNAL_ENDINGS, find_database, find_partner, is_journal_of};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{AllocId, VolumeName};
@@ -73,7 +74,8 @@ pub(super) enum Content {
 impl Entry {
     pub(super) fn check(&self) -> Content {
         let Some(path) = &self.path else { return Content::Written };
-        match fingerprint(path) {
+        let is_journal = matches!(&self.origin, Some(DataOrigin::Owner(owner)) if find_database(owner).is_some());
+        match if is_journal { measure_journals(path) } else { fingerprint(path) } {
             Ok(Some(found)) if self.unwritten.contains(&found) => Content::Unwritten,
             Ok(_) => Content::Written,
             Err(error) if error.kind() == ErrorKind::NotFound => Content::Unwritten,
@@ -247,10 +249,28 @@ impl Watchlist {
                 Ok(true)
             })?;
             if is_written && is_watched {
+                reports.extend(self.report_partner(&origin, &entry)?);
                 reports.push(WrittenData { volume: entry.volume, origin, alloc: entry.alloc, since: entry.since });
             }
         }
         Ok(reports)
+    }
+
+    /// Counts the journal of a written database as written too, and the database of a written journal. Each is useless
+    /// without the other.
+    fn report_partner(&self, origin: &DataOrigin, written: &Entry) -> io::Result<Option<WrittenData>> {
+        let DataOrigin::Owner(owner) = origin else { return Ok(None) };
+        let Some(origin) = find_partner(owner).map(DataOrigin::Owner) else { return Ok(None) };
+        let is_partner = |entry: &Entry| {
+            let is_pair =
+                is_journal_of(&entry.volume, &written.volume) || is_journal_of(&written.volume, &entry.volume);
+            is_pair && entry.origin.as_ref() == Some(&origin)
+        };
+        let Some(partner) = self.select(is_partner)?.pop() else { return Ok(None) };
+        if partner.original.is_none() && !partner.unwritten.is_empty() {
+            self.save(Entry { unwritten: Vec::new(), ..partner.clone() })?;
+        }
+        Ok(Some(WrittenData { volume: partner.volume, origin, alloc: partner.alloc, since: written.since }))
     }
 
     /// The volumes and copies that are not mounted and hold no data. `mounted` has the last components of names.
@@ -280,7 +300,7 @@ fn file_name(entry: &Entry) -> String {
 
 /// A hash that changes with every write: of a file's content, or of the names and change times of a folder's files and
 /// links. Empty folders, sockets and pipes do not count. `None` if the file or folder is too large.
-pub(super) fn fingerprint(root: &Path) -> io::Result<Option<u64>> {
+pub(crate) fn fingerprint(root: &Path) -> io::Result<Option<u64>> {
     if fs::metadata(root)?.is_file() {
         return Ok(read_at_most(root, MAX_SPEC)?.map(|bytes| hash64(&bytes)));
     }
@@ -291,6 +311,17 @@ pub(super) fn fingerprint(root: &Path) -> io::Result<Option<u64>> {
         sum = sum.wrapping_add(facts.into_iter().fold(hash64(path.as_os_str().as_bytes()), mix));
     })?;
     Ok(is_complete.then_some(sum))
+}
+
+/// The bytes of the journals in a folder, in place of its [`fingerprint`]. A mere reader leaves them empty.
+fn measure_journals(root: &Path) -> io::Result<Option<u64>> {
+    let mut bytes = EMPTY;
+    let is_complete = walk_files(root, |path, metadata| {
+        if JOURNAL_ENDINGS.iter().any(|ending| path.as_os_str().as_bytes().ends_with(ending.as_bytes())) {
+            bytes += metadata.len();
+        }
+    })?;
+    Ok(is_complete.then_some(bytes))
 }
 
 /// Visits the files and links below a folder. Returns false if it gave up because there are too many.

@@ -234,6 +234,7 @@ impl ContainerTask {
         let started = self.start_container(id, launch).await;
         let _dns = self.engine.register_dns_client(id, &options, expected, None);
         started?;
+        self.engine.secure_databases(id, spec).await;
         self.engine.dirs.finish_run_start(id);
         self.post_start(id, launch).await?;
 

@@ -1,4 +1,4 @@
-//! Copies a file's journal out of a stopped container into a tar archive, and from there into a new container.
+//! Copies a file's journal out of a stopped container into a tar archive.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -7,21 +7,16 @@ use std::path::{Path, PathBuf};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::MountPoint;
-use bollard::query_parameters::{ContainerArchiveInfoOptions, DownloadFromContainerOptions, UploadToContainerOptions};
+use bollard::query_parameters::DownloadFromContainerOptions;
 use bytes::{Buf as _, Bytes};
-use futures_util::stream::{self, LocalBoxStream};
+use dunlin_core::view::journals::JOURNAL_ENDINGS;
+use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use tokio::io::AsyncReadExt as _;
 use tokio::runtime::Handle;
 
 use super::records::MountedFile;
 use crate::container::calls::{call, status, text};
 use crate::keeper::record::create_private;
-
-/// The endings that SQLite adds to a database's name. It rebuilds `-shm` from the first.
-const ENDINGS: [&str; 2] = ["-wal", "-journal"];
-/// The size of an upload's pieces.
-const PIECE: usize = 64 << 10;
 
 /// Reads an answer of the engine on a thread that may block.
 struct Answer<'a> {
@@ -54,21 +49,9 @@ pub(super) fn download(docker: &Docker, file: &MountedFile, mounts: &[MountPoint
         }
     }
 
-    let paths = ENDINGS.map(|ending| PathBuf::from(format!("{}{ending}", file.target.trim_start_matches('/'))));
+    let paths = JOURNAL_ENDINGS.map(|ending| PathBuf::from(format!("{}{ending}", file.target.trim_start_matches('/'))));
     let export = docker.export_container(&file.container).boxed_local();
     write_archive(to, |archive| copy_files(export, archive, |path| paths.iter().any(|wanted| wanted == path)))
-}
-
-/// True if a stopped container has a journal for a file.
-pub(super) async fn has_journal(docker: &Docker, file: &MountedFile) -> Result<bool, Error> {
-    for ending in ENDINGS {
-        let options = ContainerArchiveInfoOptions { path: format!("{}{ending}", file.target) };
-        match call(docker.get_container_archive_info(&file.container, Some(options))).await {
-            Err(error) if status(&error) == Some(404) => {}
-            found => return found.map(|_| true),
-        }
-    }
-    Ok(false)
 }
 
 /// False if each journal in an archive is finished. Some modes of SQLite keep such a one, empty or with zeros first.
@@ -93,7 +76,7 @@ fn write_archive(to: &Path, fill: impl FnOnce(&mut tar::Builder<File>) -> io::Re
 
 fn copy_by_path(docker: &Docker, file: &MountedFile, to: &mut tar::Builder<File>) -> io::Result<bool> {
     let mut has_files = false;
-    for ending in ENDINGS {
+    for ending in JOURNAL_ENDINGS {
         let options = DownloadFromContainerOptions { path: format!("{}{ending}", file.target) };
         let answer = docker.download_from_container(&file.container, Some(options)).boxed_local();
         match copy_files(answer, to, |path| path.components().count() == 1) {
@@ -129,17 +112,4 @@ fn copy_files(
         has_files = true;
     }
     Ok(has_files)
-}
-
-/// Unpacks an archive beside a mounted file, with the owners and modes that it has.
-pub(super) async fn upload(docker: Docker, file: &MountedFile, archive: &Path) -> Result<(), Error> {
-    let pieces = stream::try_unfold(tokio::fs::File::open(archive).await?, async |mut archive| {
-        let mut piece = Vec::with_capacity(PIECE);
-        let count = archive.read_buf(&mut piece).await?;
-        Ok((count > 0).then(|| (Bytes::from(piece), archive)))
-    });
-    let path = Path::new(&file.target).with_file_name("").display().to_string();
-    // Podman's default is the container's user.
-    let options = UploadToContainerOptions { path, copy_uidgid: Some("false".to_owned()), ..Default::default() };
-    docker.upload_to_container(&file.container, Some(options), bollard::body_try_stream(pieces)).await
 }

@@ -1,4 +1,4 @@
-//! The files in `DATA/journals`. All functions block.
+//! The files in `DATA/journals` about journals in containers. All functions block.
 //!
 //! | file | content |
 //! |---|---|
@@ -24,14 +24,14 @@ use crate::paths::read_head;
 
 /// Tells a file from one that a restore or a move has put in its place. A device's number can change with a boot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct FileId {
+pub(crate) struct FileId {
     inode: u64,
     /// The nanoseconds from 1970 to its creation, if its file system knows that.
     born: Option<u128>,
 }
 
 impl FileId {
-    fn of(file: &Metadata) -> Self {
+    pub(crate) fn of(file: &Metadata) -> Self {
         let born = file.created().ok().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
         Self { inode: file.ino(), born: born.map(|time| time.as_nanos()) }
     }
@@ -60,20 +60,10 @@ impl FileState {
 }
 
 /// A file's size, and the seconds and nanoseconds of its last change.
-type Version = (u64, i64, i64);
+pub(crate) type Version = (u64, i64, i64);
 
-fn read_version(file: &Metadata) -> Version {
+pub(crate) fn read_version(file: &Metadata) -> Version {
     (file.len(), file.mtime(), file.mtime_nsec())
-}
-
-/// The saved journal of a file.
-#[derive(Debug)]
-pub(super) enum Archive {
-    Absent,
-    /// The file is unchanged since this archive was saved.
-    Matching(PathBuf),
-    /// This archive is not used: the file has changed.
-    SetAside(PathBuf),
 }
 
 /// A single file that a container mounts for writing.
@@ -98,7 +88,7 @@ fn name_prefix(owner: &str) -> String {
     format!("{}+", owner.replace('/', "+"))
 }
 
-fn list_names(folder: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn list_names(folder: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(folder) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
@@ -133,6 +123,13 @@ pub(super) fn find_archive(folder: &Path, file: &Path) -> io::Result<Option<Path
         }
     }
     Ok(None)
+}
+
+/// Deletes an archive and its record.
+pub(super) fn remove_archive(archive: &Path) -> io::Result<()> {
+    fs::remove_file(archive)?;
+    ignore_missing(fs::remove_file(archive.with_extension("saved")))?;
+    File::open(archive.with_file_name(""))?.sync_all()
 }
 
 /// Lists the containers' mounts of a file. A damaged record fails only its own replica, which reports it.
@@ -191,12 +188,6 @@ impl MountedFile {
         write_durably(&folder.join(self.record_name()), self)
     }
 
-    /// True if the file is as its container has left it.
-    pub(super) fn is_unchanged(&self) -> bool {
-        let Ok(file) = fs::metadata(&self.source) else { return false };
-        FileId::of(&file) == self.id && self.state.as_ref().is_none_or(|state| state.matches(&file))
-    }
-
     pub(super) fn is_recorded(&self, folder: &Path) -> io::Result<bool> {
         folder.join(self.record_name()).try_exists()
     }
@@ -252,30 +243,20 @@ impl MountedFile {
         Ok(displaced)
     }
 
-    /// Finds the file's saved journal, and sets it aside if the file has changed.
-    pub(super) fn check_archive(&self, folder: &Path) -> io::Result<Archive> {
-        let archive = folder.join(self.name("tar"));
-        if !archive.try_exists()? {
-            return Ok(Archive::Absent);
-        }
-
-        let file = fs::metadata(&self.source)?;
-        let remedy = "move this file away to start without the journal, which is then set aside";
-        let saved: Option<FileState> = read_record(folder, &self.name("saved"), remedy)?;
-        if saved.is_some_and(|saved| saved.matches(&file)) {
-            return Ok(Archive::Matching(archive));
-        }
-        self.set_aside(folder).map(Archive::SetAside)
-    }
-
-    /// Finds this mount's archive, if another replica has the file without it already, as after a service's rename.
-    pub(super) fn find_missed_archive(&self, folder: &Path) -> io::Result<Option<PathBuf>> {
+    /// Sets this mount's archive aside, and returns its new path. One without writes is deleted instead.
+    pub(super) fn retire_archive(&self, folder: &Path) -> io::Result<Option<PathBuf>> {
         let archive = folder.join(self.name("tar"));
         if !archive.try_exists()? {
             return Ok(None);
         }
+        if !super::archive::has_writes(&archive)? {
+            return remove_archive(&archive).map(|()| None);
+        }
 
-        Ok(list_mounts_of(folder, self.id)?.iter().any(|other| other.owner != self.owner).then_some(archive))
+        // The journal may fit, but its record is damaged.
+        let remedy = "move this file away to start without the journal, which is then set aside";
+        read_record::<FileState>(folder, &self.name("saved"), remedy)?;
+        self.set_aside(folder).map(Some)
     }
 
     fn set_aside(&self, folder: &Path) -> io::Result<PathBuf> {
@@ -284,11 +265,6 @@ impl MountedFile {
         fs::rename(folder.join(self.name("tar")), &path)?;
         remove_durably(folder, &self.name("saved"))?;
         Ok(path)
-    }
-
-    pub(super) fn remove_archive(&self, folder: &Path) -> io::Result<()> {
-        fs::remove_file(folder.join(self.name("tar")))?;
-        remove_durably(folder, &self.name("saved"))
     }
 }
 
@@ -324,29 +300,19 @@ mod tests {
     }
 
     #[test]
-    fn archive_is_missed_once_another_service_has_its_file() {
-        let root = tempfile::tempdir().unwrap();
-        let folder = root.path();
-        let web = mount(folder, "shop/web.1");
-        let archive = folder.join(web.name("tar"));
-        fs::write(&archive, "rows").unwrap();
-        assert_eq!(web.find_missed_archive(folder).unwrap(), None);
-
-        mount(folder, "shop/app.1");
-        assert_eq!(web.find_missed_archive(folder).unwrap(), Some(archive));
-    }
-
-    #[test]
     fn damaged_record_stays_and_its_error_names_file_and_remedy() {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path();
         let web = mount(folder, "shop/web.1");
-        for name in [web.name("tar"), web.name("saved"), web.record_name()] {
+        let mut archive = tar::Builder::new(File::create(folder.join(web.name("tar"))).unwrap());
+        archive.append_path_with_name(folder.join("app.db"), "app.db-wal").unwrap();
+        archive.finish().unwrap();
+        for name in [web.name("saved"), web.record_name()] {
             fs::write(folder.join(name), "damaged").unwrap();
         }
 
         for (name, error) in [
-            (web.name("saved"), web.check_archive(folder).unwrap_err()),
+            (web.name("saved"), web.retire_archive(folder).unwrap_err()),
             (web.record_name(), MountedFile::list(folder, &web.owner).unwrap_err()),
         ] {
             assert!(error.to_string().contains(&name), "{error}");
