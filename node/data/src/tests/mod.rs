@@ -17,6 +17,7 @@ pub(crate) mod model;
 mod parents;
 mod resuming;
 mod tails;
+mod ways;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -295,7 +295,7 @@ fn shadow_copy_equals_file_after_random_changes() {
                 2 => ways::by_mmap(file, block, &data),
                 3 => rustix::fs::fallocate(file, FallocateFlags::empty(), offset, BLOCK).unwrap(),
                 4..10 => ways::DIRECT[random.random_range(0..3)].1(file, block, &[data[0]; BLOCK as usize]),
-                _ => ways::BUFFERED[random.random_range(0..8)].1(file, offset, &data),
+                _ => ways::BUFFERED[random.random_range(0..ways::BUFFERED.len())].1(file, offset, &data),
             }
             if random.random_ratio(1, 3) {
                 update_shadow(&watched, &mut shadow);

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
 use std::{io, ptr};
 
 use super::ring::Mapping;
@@ -14,12 +15,13 @@ pub(crate) const ALIGNMENT: usize = 4096;
 /// Writes some bytes at an offset. The file is open for reading and writing.
 pub(crate) type Way = fn(&File, u64, &[u8]);
 
-pub(crate) const BUFFERED: [(&str, Way); 8] = [
+pub(crate) const BUFFERED: [(&str, Way); 9] = [
     ("write", by_write),
     ("pwrite", by_pwrite),
     ("pwritev", by_pwritev),
     ("libaio", by_libaio),
     ("io_uring", by_io_uring),
+    ("io_uring with a fixed buffer", by_fixed_buffer),
     ("splice", by_splice),
     ("sendfile", by_sendfile),
     ("copy_file_range", by_copy_file_range),
@@ -94,14 +96,36 @@ pub(crate) fn by_io_uring(file: &File, offset: u64, data: &[u8]) {
         let target = io_uring::types::Fd(file.as_raw_fd());
         let request = io_uring::opcode::Write::new(target, data.as_ptr(), data.len() as u32).offset(offset).build();
         // SAFETY: the data outlives the write, for which this function waits.
-        unsafe { ring.submission().push(&request) }.unwrap();
-        while ring.completion().is_empty() {
-            if let Err(error) = ring.submit_and_wait(1) {
-                assert_eq!(error.kind(), io::ErrorKind::Interrupted);
-            }
-        }
-        assert_eq!(ring.completion().next().unwrap().result(), data.len() as i32);
+        assert_eq!(unsafe { run_request(&mut ring, &request) }, data.len() as i32);
     });
+}
+
+fn by_fixed_buffer(file: &File, offset: u64, data: &[u8]) {
+    let mut buffer = data.to_vec();
+    let start = buffer.as_mut_ptr();
+    let mut ring = io_uring::IoUring::new(1).unwrap();
+    let target = io_uring::types::Fd(file.as_raw_fd());
+    let request = io_uring::opcode::WriteFixed::new(target, start, data.len() as u32, 0).offset(offset).build();
+    // SAFETY: the buffer outlives the ring.
+    unsafe {
+        ring.submitter().register_buffers(&[libc::iovec { iov_base: start.cast(), iov_len: data.len() }]).unwrap();
+        assert_eq!(run_request(&mut ring, &request), data.len() as i32);
+    }
+}
+
+/// Submits a request, waits for its end, and returns its result.
+///
+/// # Safety
+/// The request's memory must outlive the call.
+pub(crate) unsafe fn run_request(ring: &mut io_uring::IoUring, request: &io_uring::squeue::Entry) -> i32 {
+    // SAFETY: the caller keeps the memory, and this function waits for the request.
+    unsafe { ring.submission().push(request) }.unwrap();
+    while ring.completion().is_empty() {
+        if let Err(error) = ring.submit_and_wait(1) {
+            assert_eq!(error.kind(), io::ErrorKind::Interrupted);
+        }
+    }
+    ring.completion().next().unwrap().result()
 }
 
 fn by_splice(file: &File, offset: u64, data: &[u8]) {
@@ -132,6 +156,17 @@ fn by_copy_file_range(file: &File, mut offset: u64, data: &[u8]) {
     assert_eq!(rustix::fs::copy_file_range(&source, Some(&mut 1), file, Some(&mut offset), data.len()), Ok(data.len()));
 }
 
+/// Shares the blocks of a new file in `folder`. The offset and the length must be aligned. Only XFS and Btrfs can.
+pub(crate) fn clone_into(file: &File, offset: u64, data: &[u8], folder: &Path) -> io::Result<()> {
+    let source = tempfile::tempfile_in(folder)?;
+    source.write_all_at(data, 0)?;
+    // A `struct file_clone_range`.
+    let request = [source.as_raw_fd() as u64, 0, data.len() as u64, offset];
+    // SAFETY: both descriptors are open, and the request outlives the call.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::FICLONERANGE, &raw const request) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Maps the file for one write, which must lie within the file.
 pub(crate) fn by_mmap(file: &File, offset: u64, data: &[u8]) {
     MappedFile::new(file).write(offset, data);
@@ -148,6 +183,10 @@ impl MappedFile {
     pub(crate) fn new(file: &File) -> Self {
         let length = file.metadata().unwrap().len() as usize;
         Self { mapping: Mapping::new(file, length).unwrap(), length }
+    }
+
+    pub(crate) const fn start(&self) -> *mut u8 {
+        self.mapping.start
     }
 
     pub(crate) fn set_writable(&mut self, is_writable: bool) {

@@ -62,6 +62,44 @@ enum Held {
     Protected(MappedFile, usize),
 }
 
+/// A change of whole pages that not every file system offers.
+#[derive(Clone, Copy)]
+enum Reshape {
+    Allocate,
+    Zero,
+    Insert,
+    Collapse,
+    Reflink,
+}
+
+impl Reshape {
+    /// The ones that work on the file system of the working folder.
+    fn list_supported() -> Vec<Self> {
+        let is_supported = |reshape: &Self| {
+            let probe = tempfile::tempfile_in("..").unwrap();
+            probe.set_len(2 * ALIGNMENT as u64).unwrap();
+            reshape.apply(&probe, 0, &[0; PAGE_WORDS]).is_ok()
+        };
+        [Self::Allocate, Self::Zero, Self::Insert, Self::Collapse, Self::Reflink]
+            .into_iter()
+            .filter(is_supported)
+            .collect()
+    }
+
+    /// Changes a file from the word `start` on. Only a reflink uses more of `words` than their number.
+    fn apply(self, file: &File, start: usize, words: &[u64]) -> io::Result<()> {
+        let offset = 8 * start as u64;
+        let mode = match self {
+            Self::Allocate => FallocateFlags::empty(),
+            Self::Zero => FallocateFlags::ZERO_RANGE,
+            Self::Insert => FallocateFlags::INSERT_RANGE,
+            Self::Collapse => FallocateFlags::COLLAPSE_RANGE,
+            Self::Reflink => return ways::clone_into(file, offset, &to_bytes(words), "..".as_ref()),
+        };
+        Ok(rustix::fs::fallocate(file, mode, offset, 8 * words.len() as u64)?)
+    }
+}
+
 struct Writer {
     rng: ChaCha8Rng,
     notes: File,
@@ -72,6 +110,7 @@ struct Writer {
     names: BTreeMap<String, u64>,
     files: BTreeMap<u64, (Inode, Held)>,
     digests: BTreeMap<u64, u64>,
+    reshapes: Vec<Reshape>,
 }
 
 fn open(name: &str) -> File {
@@ -93,6 +132,7 @@ pub(super) fn run(folder: &Path, has_tail: bool) {
         names: BTreeMap::new(),
         files: BTreeMap::new(),
         digests: BTreeMap::new(),
+        reshapes: Reshape::list_supported(),
     };
     while rustix::io::retry_on_intr(|| rustix::io::read(io::stdin(), &mut [0])) == Ok(1) {
         writer.step();
@@ -191,12 +231,36 @@ impl Writer {
                 let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 rustix::fs::fallocate(open(&name), mode, 8 * start as u64, 8 * length as u64).unwrap();
             }
+            27..=28 if !matches!(held, Held::Mapped(..) | Held::Protected(..)) => self.reshape(&name, number),
             _ => {
                 let mut kept = std::mem::replace(held, Held::Not);
                 self.write(&name, number, &mut kept);
                 self.files.get_mut(&number).unwrap().1 = kept;
             }
         }
+    }
+
+    fn reshape(&mut self, name: &str, number: u64) {
+        let reshape = self.reshapes[self.rng.random_range(0..self.reshapes.len())];
+        let start = self.rng.random_range(0..PAGES) * PAGE_WORDS;
+        let page = [self.rng.random::<u64>(); PAGE_WORDS];
+        let end = start + PAGE_WORDS;
+        let words = &mut self.files.get_mut(&number).unwrap().0.words;
+        match reshape {
+            Reshape::Allocate => words.resize(words.len().max(end), 0),
+            // The kernel refuses to insert or collapse at the end of a file.
+            _ if words.len() <= end => return,
+            Reshape::Zero => words[start..end].fill(0),
+            Reshape::Insert => {
+                words.splice(start..start, [0; PAGE_WORDS]);
+            }
+            Reshape::Collapse => {
+                words.drain(start..end);
+            }
+            Reshape::Reflink => words[start..end].copy_from_slice(&page),
+        }
+        self.note(number);
+        reshape.apply(&open(name), start, &page).unwrap();
     }
 
     /// Swaps the two folders, or gives the first one the free name.
