@@ -232,6 +232,9 @@ impl World {
                 match self.step_stream(&mut task, to, &transfer) {
                     Ok(Progress::Continues(outcome)) => news = outcome.map(input),
                     Ok(Progress::Ends(outcome)) => task.result = Some(input(outcome)),
+                    Err(failure) if task.accepted_by.is_none() && self.reach(no, to).is_none() => {
+                        task.result = Some(input(FeedOutcome::Unreachable(failure.to_string())));
+                    }
                     Err(failure) => task.result = Some(input(FeedOutcome::Failed(failure))),
                 }
             }

@@ -219,6 +219,8 @@ pub enum FeedOutcome {
     Diverged(VolumeName),
     /// The feed has ended, because the standby cannot take the copy, for this reason.
     Refused(String),
+    /// The feed has ended, because the standby has not answered its offer, for this reason.
+    Unreachable(String),
     /// The feed has ended for another reason.
     Failed(MoveFailure),
 }

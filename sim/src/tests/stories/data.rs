@@ -1,5 +1,6 @@
 //! Data with a standby: the cases that random runs seldom reach.
 
+use dunlin_gossip::model::CopyState;
 use dunlin_gossip::wire::WireVersion;
 
 use crate::cli::{RunOptions, run};
@@ -44,6 +45,18 @@ fn copies_calm_down_although_no_agent_answers() {
     let story = start_armed(1).at("20s").order(Order::Data(DataOrder::ShakeCopies), [1]);
     let story = story.at("21s").crash(Crash::Hosts, [0, 1, 2]).at("22s").order(Order::Data(DataOrder::CalmCopies), [1]);
     assert!(story.at("23s").run_so_far().data.shaky.is_empty());
+}
+
+#[test]
+fn standby_that_the_home_cannot_reach_gives_way_to_the_third_host() {
+    let story = Story::cluster(3).seed(1).start(Start::Running).service(DB);
+    let story = story.at("5s").order(Order::Data(DataOrder::NameStandby), [1]);
+    let story = story.at("30s").order(Order::Data(DataOrder::FailOver), [0]);
+    let world = story.at("60s").cut(Cut::Pairs, [0, 1]).at("760s").run_so_far();
+    let view = world.ready_node(0).expect("it runs").view();
+    let group = view.data_groups().values().next().expect("a group");
+    assert_eq!(group.standby, Some(world.hosts[2].id));
+    assert_eq!(group.state, CopyState::Current);
 }
 
 /// A former home stalls, and then begins to save its old data before it hears that it is the home again.

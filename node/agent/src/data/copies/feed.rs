@@ -258,6 +258,7 @@ impl Feed {
                 Refusal::Diverged(name) => FeedOutcome::Diverged(name),
                 Refusal::Failed(MoveFailure::Permanent(why)) => FeedOutcome::Refused(why),
                 Refusal::Failed(failure) => FeedOutcome::Failed(failure),
+                Refusal::Unreachable(why) => FeedOutcome::Unreachable(why),
             })?;
         self.report(FeedOutcome::Accepted { copy_age, lineages: list_lineages(&offer.data()) }).await;
         let mut originals = drivers.find_originals(&offer, transfer).await.map_err(FeedOutcome::Failed)?;

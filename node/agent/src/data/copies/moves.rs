@@ -198,6 +198,7 @@ impl Attempt {
             Refusal::Diverged(name) => MoveFailure::Permanent(format!("{} has later data of {name}", target.name)),
             Refusal::Unfit(_, why) => MoveFailure::Permanent(why),
             Refusal::Failed(failure) => failure,
+            Refusal::Unreachable(why) => MoveFailure::Transient(why),
         })?;
         let names = || transfer.roots.keys().cloned().collect();
         let writers = drivers.writers_of(names());

@@ -12,7 +12,7 @@ use dunlin_drivers::{Offer, OfferError};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{GroupId, VolumeName};
 use dunlin_host::clock;
-use dunlin_peer::Incoming;
+use dunlin_peer::{Incoming, PeerError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::futures::OwnedNotified;
 
@@ -34,6 +34,9 @@ pub(super) enum Refusal {
     /// It cannot take this root, for this reason.
     Unfit(VolumeName, String),
     Failed(MoveFailure),
+    /// It has not answered, for this reason. No node sends this.
+    #[serde(skip)]
+    Unreachable(String),
 }
 
 impl From<OfferError> for Refusal {
@@ -48,6 +51,14 @@ impl From<OfferError> for Refusal {
 impl From<MoveFailure> for Refusal {
     fn from(failure: MoveFailure) -> Self {
         Self::Failed(failure)
+    }
+}
+
+/// Sorts an error of the stream that carries an offer.
+fn judge_link(peer: &Peer, error: impl Into<PeerError>) -> Refusal {
+    match peer.judge(error) {
+        MoveFailure::Transient(why) => Refusal::Unreachable(why),
+        refused @ MoveFailure::Permanent(_) => Refusal::Failed(refused),
     }
 }
 
@@ -125,9 +136,9 @@ impl Copier {
             tokio::spawn(self.clone().receive(reception, far));
             return Ok((near, age));
         }
-        let mut stream = RECEIVE.open(&self.net, peer.id, &()).await.map_err(|error| peer.judge(error))?;
-        stream.write_line(offer).await.map_err(|error| peer.judge(error))?;
-        match stream.read_line(MAX_MESSAGE).await.map_err(|error| peer.judge(error))? {
+        let mut stream = RECEIVE.open(&self.net, peer.id, &()).await.map_err(|error| judge_link(peer, error))?;
+        stream.write_line(offer).await.map_err(|error| judge_link(peer, error))?;
+        match stream.read_line(MAX_MESSAGE).await.map_err(|error| judge_link(peer, error))? {
             Ok(age) => Ok((Link::Remote(stream), age)),
             Err(Refusal::Failed(failure)) => Err(peer.blame(failure).into()),
             Err(other) => Err(other),

@@ -31,7 +31,7 @@ use crate::view::processors::compare_processors;
 
 /// A copy that is older than this counts as behind.
 pub const MAX_LAG: Duration = Duration::from_secs(60);
-/// How long a standby may be down or unable to run the services, before another node takes its place.
+/// How long a standby may be down, unreachable or unable to run the services, before another node takes its place.
 pub const STANDBY_PATIENCE: Duration = Duration::from_secs(600);
 /// How long a home that has booted waits for its standby or a majority, before it starts the services.
 pub const BOOT_WAIT: Duration = Duration::from_secs(300);
@@ -151,7 +151,10 @@ pub(super) struct Feed {
     diverged: Option<(VolumeName, Hlc)>,
     /// The nodes that have refused the copy, each with the time and the reason.
     refused: BTreeMap<NodeId, (Instant, String)>,
-    /// Since when the standby has been down or unable to run the services.
+    /// The nodes that have not answered their last offer, each with the time of that failure. Gossip still finds such
+    /// a node alive if a third one reaches it.
+    unreachable: BTreeMap<NodeId, Instant>,
+    /// Since when the standby has been down, unreachable or unable to run the services.
     unfit_since: Option<Instant>,
     search_at: Instant,
     survey_at: Instant,
@@ -183,6 +186,7 @@ impl Feed {
             waits_since: own.and_then(|record| record.standby).filter(|_| !has_kept_running).map(|_| waits_from),
             diverged,
             refused: BTreeMap::new(),
+            unreachable: BTreeMap::new(),
             unfit_since: None,
             search_at: now,
             survey_at: now,
@@ -231,6 +235,7 @@ impl Feed {
     /// Records news of the running stream. Returns false if the group's record cannot change with it.
     pub(super) fn on_outcome(&mut self, outcome: FeedOutcome, now: Instant) -> bool {
         let Some(Stream { to, transfer, offered, has_cut, .. }) = &mut self.stream else { return false };
+        self.unreachable.remove(to);
         match outcome {
             FeedOutcome::Accepted { copy_age, lineages } => {
                 self.trusted_until = now + MAX_LAG.saturating_sub(copy_age.unwrap_or(MAX_LAG));
@@ -267,6 +272,10 @@ impl Feed {
                 self.preparations.on_refusal(*to, now);
                 self.waits_since = None;
                 self.fail(Some(&why), now);
+            }
+            FeedOutcome::Unreachable(why) => {
+                self.unreachable.insert(*to, now);
+                self.fail(Some(&format!("{why}; check the network and the firewalls between the two hosts")), now);
             }
             FeedOutcome::Failed(failure) => self.fail(Some(&failure.to_string()), now),
         }
@@ -389,9 +398,11 @@ impl Feed {
         }
         let current = current.filter(|node| !tick.is_barred(&scope, *node));
         self.refused.retain(|_, (at, _)| now.since(*at) < STANDBY_PATIENCE);
+        // A former standby that is down may well answer once it is back.
+        self.unreachable.retain(|node, _| view.is_up(*node) || Some(*node) == current);
         let is_overdue = self.unfit_since.is_some_and(|since| now.since(since) >= STANDBY_PATIENCE);
         let is_useless = current.is_none_or(|node| {
-            self.refused.contains_key(&node) || view.is_drained(node) || (is_overdue && !view.is_up(node))
+            self.refused.contains_key(&node) || view.is_drained(node) || (is_overdue && !self.can_reach(view, node))
         });
         // A backup is made from a copy, so the home keeps one itself unless a former home is about to take it.
         let backs_up_alone = || {
@@ -400,7 +411,9 @@ impl Feed {
         };
         // A standby that seems down may have taken over, and a backup of the data here would then be out of date.
         let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| is_in_force(view, record));
-        let kept = current.filter(|node| !is_overdue || view.is_up(*node) || may_be_replaced || !backs_up_alone());
+        let kept =
+            current.filter(|node| !is_overdue || self.can_reach(view, *node) || may_be_replaced || !backs_up_alone());
+        let keeps_own_copy = recorded == Some(me) && backs_up_alone();
         let is_named = || scope == Scope::Lan && list_named(&view.copies.protections, members.keys()).contains(&me);
         let fallback = kept.or_else(|| (is_named() || backs_up_alone()).then_some(me));
         if is_useless || self.stream.is_none() || !self.preparations.wants_replacement(view) {
@@ -415,7 +428,11 @@ impl Feed {
             return fallback;
         }
         self.search_at = now + SEARCH_PAUSE;
-        let ranked = self.rank_others(tick, current);
+        let mut ranked = self.rank_others(tick, current);
+        // An unreachable node is still up, so it would take the copy back before the home has made its own.
+        if keeps_own_copy {
+            ranked.retain(|node| self.unreachable.get(node).is_none_or(|at| now.since(*at) >= STANDBY_PATIENCE));
+        }
         let mut tried = ranked.iter().copied().take(MAX_TRIED);
         let able = tried.find(|node| find_obstacle(view, &tick.plan.set, *node).is_none());
         let found = able.or_else(|| ranked.first().copied().filter(|_| is_useless));
@@ -425,8 +442,13 @@ impl Feed {
         found.or(fallback)
     }
 
+    fn can_reach(&self, view: &View, node: NodeId) -> bool {
+        view.is_up(node) && !self.unreachable.contains_key(&node)
+    }
+
     /// The nodes that could take the copy from the `current` standby. Those with the home's processor come first, and
-    /// among them those with another label `zone`. The sites decide among the rest.
+    /// among them those with another label `zone`. The sites decide among the rest. Nodes that were unreachable come
+    /// last, the latest at the end, so that the copy does not alternate between two of them.
     fn rank_others(&self, tick: &Tick<'_>, current: Option<NodeId>) -> Vec<NodeId> {
         let Snapshot { me, view, gossip, .. } = tick.cluster;
         let scope = tick.scope();
@@ -444,7 +466,9 @@ impl Feed {
         ranked.sort_by_cached_key(|node| {
             let has_other_processor = compare_processors(view, me, *node).is_some();
             let shares_zone = zone_of(view, *node) == zone;
-            (has_other_processor, shares_zone, scope.rank_site(view, me, *node), mix(tick.plan.id.0, hash64(&node.0)))
+            let failed_at = self.unreachable.get(node).copied();
+            let site = scope.rank_site(view, me, *node);
+            (failed_at, has_other_processor, shares_zone, site, mix(tick.plan.id.0, hash64(&node.0)))
         });
         ranked
     }
@@ -515,7 +539,7 @@ impl Feed {
                 self.set_concern(Concern::CannotRun, obstacle);
             }
         }
-        let is_unfit = !view.is_up(standby) || self.concerns.contains_key(&Concern::CannotRun);
+        let is_unfit = !self.can_reach(view, standby) || self.concerns.contains_key(&Concern::CannotRun);
         self.unfit_since = is_unfit.then(|| self.unfit_since.unwrap_or(tick.now));
     }
 
