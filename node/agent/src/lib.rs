@@ -37,6 +37,7 @@ pub mod settings;
 mod shutdown;
 mod start;
 mod status;
+mod systemd;
 pub mod uninstall;
 pub mod upgrade;
 mod usage;

@@ -177,7 +177,7 @@ const WRITER: &str = "services:
   db:
     image: busybox
     command: [sh, -c, 'while :; do echo $$RANDOM$$RANDOM | tee -a /data/rows /shared/acknowledged; sleep 0.1; done']
-    stop_grace_period: 5m
+    stop_grace_period: 30s
     volumes:
       - /mnt/data:/data
       - {type: bind, source: /shared, target: /shared, x-dunlin: {shared: true}}";
@@ -223,18 +223,19 @@ fn service_returns_with_its_data_after_a_shutdown_that_unmounts_its_disk_first()
 }
 
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "takes four minutes"]
 fn service_gets_its_time_to_stop_when_all_hosts_shut_down() {
     if !can_run_systemd("service_gets_its_time_to_stop_when_all_hosts_shut_down") {
         return;
     }
     let mut site = Site::with_init(3, Init::Systemd);
     site.form_cluster();
+    // The stop takes longer than the `TimeoutStopSec` of the agents.
     let compose = "services:
   db:
     image: busybox
-    command: [sh, -c, 'trap \"sleep 15; echo saved >>/data/rows; exit\" TERM; touch /data/rows; sleep 1d & wait']
-    stop_grace_period: 30s
+    command: [sh, -c, 'trap \"sleep 100; echo saved >>/data/rows; exit\" TERM; touch /data/rows; sleep 1d & wait']
+    stop_grace_period: 3m
     volumes: ['./data:/data']";
     site.hosts[0].deploy("shop", compose);
     arm(&site.hosts[0]);

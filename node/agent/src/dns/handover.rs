@@ -3,19 +3,18 @@
 //! Every agent inherits them as open files: from systemd's file descriptor store after a restart or a crash, and from
 //! the previous agent in an upgrade or after the watchdog has fired.
 
-use std::io::{self, IoSlice, Read as _};
-use std::os::fd::{AsRawFd as _, FromRawFd as _, RawFd};
-use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::io::Read as _;
+use std::os::fd::{FromRawFd as _, RawFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
 use dunlin_dns::SocketStore;
-use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, UnixAddr, getpeername, getsockname, sendmsg};
+use nix::sys::socket::{SockaddrStorage, getpeername, getsockname};
 use socket2::Socket;
 
-/// The variable in which systemd names its socket (sd_notify(3)).
-pub(crate) const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
+use crate::systemd::notify;
 
 /// The sockets belong to the process: they outlast its boots, and the watchdog's thread passes them on.
 static STORE: OnceLock<Arc<SocketStore>> = OnceLock::new();
@@ -82,18 +81,4 @@ pub fn close_all() {
         ours.set_read_timeout(Some(super::HOLD))?;
         ours.read_to_end(&mut Vec::new())
     });
-}
-
-/// Sends a message to systemd, if that runs this agent.
-fn notify(message: &str, sockets: &[Socket]) -> io::Result<()> {
-    let Ok(path) = std::env::var(NOTIFY_VARIABLE) else { return Ok(()) };
-    let address = match path.strip_prefix('@') {
-        Some(name) => UnixAddr::new_abstract(name.as_bytes())?,
-        None => UnixAddr::new(path.as_str())?,
-    };
-    let numbers: Vec<RawFd> = sockets.iter().map(Socket::as_raw_fd).collect();
-    let rights = [ControlMessage::ScmRights(&numbers)];
-    let sender = UnixDatagram::unbound()?;
-    sendmsg(sender.as_raw_fd(), &[IoSlice::new(message.as_bytes())], &rights, MsgFlags::MSG_DONTWAIT, Some(&address))?;
-    Ok(())
 }

@@ -7,9 +7,14 @@ use dunlin_host::clock;
 use tokio::process::Command;
 
 use super::{Agent, End, Sources, StopSignals};
+use crate::systemd;
 
 /// The time that systemd gets to answer. It is slow while it stops all units, and kills the agent after 90 s.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that the agent has left after each extension. It is the unit's `TimeoutStopSec`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// The pause between two extensions.
+const EXTENSION_PAUSE: Duration = Duration::from_secs(10);
 
 /// True if systemd is shutting the host down, or is too busy to say. A needless move loses nothing.
 async fn is_host_stopping() -> bool {
@@ -17,6 +22,18 @@ async fn is_host_stopping() -> bool {
     match tokio::time::timeout(SYSTEMD_TIMEOUT, output).await {
         Ok(output) => output.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"),
         Err(_) => true,
+    }
+}
+
+/// Keeps systemd from killing an agent that waits for a long `stop_grace_period`, on this host or on another. This
+/// shares a task with the agent's loop, so systemd still kills an agent that hangs.
+async fn extend_stop_timeout() -> ! {
+    let message = format!("EXTEND_TIMEOUT_USEC={}", STOP_TIMEOUT.as_micros());
+    loop {
+        if let Err(error) = systemd::notify(&message, &[]) {
+            tracing::warn!(%error, "cannot ask systemd for more time; it may kill the agent before the data has moved");
+        }
+        tokio::time::sleep(EXTENSION_PAUSE).await;
     }
 }
 
@@ -39,7 +56,10 @@ impl Agent {
         }
         self.is_departing = true;
         self.handle(Input::Stopping { is_shutdown });
-        let end = self.run(sources, signals).await;
+        let end = tokio::select! {
+            end = self.run(sources, signals) => end,
+            never = extend_stop_timeout() => never,
+        };
         if self.node.has_armed_data() && is_shutdown {
             tracing::warn!("some data has not moved: its standby takes over, unless that shuts down too");
         } else if self.node.has_armed_data() {

@@ -28,6 +28,7 @@ use super::{UpgradeError, blocking};
 use crate::dns::handover;
 use crate::identity::lock::{DataLock, LockError};
 use crate::run::StopSignals;
+use crate::systemd::NOTIFY_VARIABLE;
 use crate::watchdog;
 
 /// The environment variable that tells an agent that it runs on trial.
@@ -118,7 +119,7 @@ impl Trial {
 
     fn spawn(&self) -> io::Result<Child> {
         let mut command = agent_command(&self.files.staged);
-        command.env(TRIAL_VARIABLE, "1").env_remove(handover::NOTIFY_VARIABLE);
+        command.env(TRIAL_VARIABLE, "1").env_remove(NOTIFY_VARIABLE);
         let parent = getpid();
         let open_files = open_files::original();
         // SAFETY: the closure makes only system calls, without allocating or locking.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Phase, ServiceKey, StopPolicy, Workload};
+use dunlin_gossip::model::{AllocId, ContainerOption, Phase, ServiceKey, StopPolicy, Workload};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::run::RESEND;
@@ -40,6 +40,13 @@ impl OwnAllocation {
             policy.grace = grace;
         }
         policy
+    }
+
+    /// The time from its stop command until the driver kills it. `pre_stop` hooks get a grace period of their own.
+    pub(crate) fn time_to_stop(&self, view: &View) -> Duration {
+        let options = self.spec().map(|spec| spec.workload.options()).unwrap_or_default();
+        let has_hooks = options.iter().any(|option| matches!(option, ContainerOption::PreStop(_)));
+        self.stop_policy(view).grace.saturating_mul(if has_hooks { 2 } else { 1 })
     }
 
     /// True for a container that has just started, was never ready, and writes no persistent data.

@@ -263,13 +263,13 @@ impl Failover {
 
     /// Disarms all groups, so that their containers outlive the agent. At a shutdown, they leave this node instead.
     pub(crate) fn depart(&mut self, situation: Situation<'_>, is_shutdown: bool) {
-        let Situation { cluster: Snapshot { view, .. }, now, .. } = situation;
+        let Situation { cluster, now, .. } = situation;
         if is_shutdown && self.own_notice.is_none() {
             self.own_notice = Some(OwnNotice::new(situation));
             self.wake(now);
         }
         if self.departure.is_none() && !self.duties.is_empty() {
-            self.departure = Some(Departure::new(view, is_shutdown, now));
+            self.departure = Some(Departure::new(cluster, is_shutdown, now));
             self.wake(now);
         }
     }
@@ -433,7 +433,8 @@ impl Failover {
             let mut duty = self.duties.remove(&id).unwrap_or_default();
             let mut watch = self.watches.remove(&id).unwrap_or_else(|| Watch::new(self.booted, now));
             if let Some(wish) = duty.update(&mut tick, standby.as_ref(), &self.guards) {
-                effects.wishes.insert(id, wish);
+                let has_given_up = self.departure.as_ref().is_some_and(|it| it.has_given_up(view, id));
+                effects.wishes.insert(id, if has_given_up { Wish::Lapse } else { wish });
                 self.duties.insert(id, duty);
             } else if let Some(wish) = watch.update(&mut tick, self.contact, self.own_notice.is_some()) {
                 effects.wishes.insert(id, wish);
@@ -455,8 +456,7 @@ impl Failover {
         if let Some(notice) = &mut self.own_notice {
             due = earliest(due, notice.update(situation, &mut effects));
         }
-        let open = self.duties.keys().filter(|id| !self.departure.as_ref().is_some_and(|it| it.is_done_with(**id)));
-        self.leaving_peers.answer(situation, open.copied(), &mut effects);
+        self.leaving_peers.answer(situation, self.duties.keys().copied(), self.departure.as_ref(), &mut effects);
 
         // Thaws come last, because a container that is fenced in this update has to die frozen.
         self.resume_paused(situation, &mut effects);

@@ -12,7 +12,11 @@ const DB: &str = r#"{name: db, on: [0], stop: 20s,
 
 /// Host 0 is the home of armed data, and host 1 its standby.
 fn start_armed(seed: u64) -> Story {
-    let story = Story::cluster(3).seed(seed).start(Start::Running).service(DB);
+    start_armed_with(seed, DB)
+}
+
+fn start_armed_with(seed: u64, db: &str) -> Story {
+    let story = Story::cluster(3).seed(seed).start(Start::Running).service(db);
     let story = story.at("5s").order(Order::Data(DataOrder::FailOver), [0]);
     story.at("6s").order(Order::Data(DataOrder::NameStandby), [1]).at("60s")
 }
@@ -33,6 +37,21 @@ fn service_gets_its_time_to_stop_when_all_hosts_shut_down() -> Result<(), String
             assert!(story.clone().at("95s").run_so_far().data.failover.departing.is_empty());
             story.settle("130s", [])?;
         }
+    }
+    Ok(())
+}
+
+#[test]
+fn service_gets_a_grace_period_of_minutes_when_one_host_or_all_shut_down() -> Result<(), String> {
+    let db = DB.replace("stop: 20s", "stop: 150s").replace(r#""secs": 30"#, r#""secs": 180"#);
+    for hosts in [vec![0], vec![0, 1, 2]] {
+        let story = start_armed_with(1, &db).order(REBOOT, hosts.clone());
+        let world = story.clone().at("209s").run_so_far();
+        assert!(can_home_write(&world));
+        assert_eq!(world.data.failover.departing.len(), hosts.len());
+
+        assert!(story.clone().at("240s").run_so_far().data.failover.departing.is_empty());
+        story.settle("280s", [])?;
     }
     Ok(())
 }

@@ -73,7 +73,6 @@ const NOT_EXERCISED: &[&str] = &[
     "A plain deploy does not find Compose's anonymous volumes",
     "dunlin restarts some containers that Docker leaves alone",
     "Images come from the registry, not from your engine.",
-    "With failover, a shutdown gives a container 40 s to stop",
     "An `external` network that exists in Docker is not joined.",
     "`docker compose VERB` becomes [`dunlin compose VERB`](compose-commands.md).",
 ];

@@ -2,6 +2,7 @@
 //!
 //! If the host shuts down, its link or its disks may go at any moment. So each armed group stays armed, its containers
 //! stop at once, and the standby gets a last cut. Only then does the group move. If that fails, the standby takes over.
+//! Each container has its whole grace period, during which the cuts go on.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -18,14 +19,17 @@ use super::{FailoverEffects, Fence, Situation};
 use crate::contract::{CopyCommand, DesiredEvent};
 use crate::data::moves::{list_due_stops, orders};
 use crate::data::standby::Protector;
+use crate::snapshot::Snapshot;
 use crate::view::View;
 use crate::view::moves::{Stage, is_restore};
 
 /// How long an agent waits for the voters before it stops. Peers take its other replicas over only after its exit.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest shutdown. A standby takes over only with a copy from the last minute.
-pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
-/// Containers are killed this long before that end, so that the last cut has all their writes.
+/// The longest time for which a shutdown goes on after the last grace period. The cuts may have ended with the
+/// containers, and a standby takes over only with a copy from the last minute.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(50);
+/// A container that outlasts its kill holds up the stops of its dependencies. They are killed this long before the
+/// agent exits, so that the last cut has all their writes.
 const KILL_AHEAD: Duration = Duration::from_secs(10);
 /// How long a move waits for the last cut.
 const CUT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +67,8 @@ pub(super) struct Departure {
 }
 
 impl Departure {
-    pub(super) fn new(view: &View, is_shutdown: bool, now: Instant) -> Self {
+    pub(super) fn new(cluster: Snapshot<'_>, is_shutdown: bool, now: Instant) -> Self {
+        let view = cluster.view;
         let mut groups = BTreeMap::new();
         for (id, record) in view.successions().iter() {
             if let Arming::Armed(standby) = record.state
@@ -76,7 +81,10 @@ impl Departure {
                     .insert(*id, LeavingGroup { members, standby, is_standby_leaving: false, phase: Phase::Ordering });
             }
         }
-        let deadline = now + if groups.is_empty() { DISARM_TIMEOUT } else { SHUTDOWN_TIMEOUT };
+        // Some containers may be stopping already.
+        let users = groups.values().flat_map(|group| list_users(cluster, &group.members));
+        let longest_stop = users.map(|(_, own)| own.time_to_stop(view)).max().unwrap_or_default();
+        let deadline = now + if groups.is_empty() { DISARM_TIMEOUT } else { longest_stop + SHUTDOWN_TIMEOUT };
         Self { groups, deadline, is_over: false }
     }
 
@@ -87,6 +95,17 @@ impl Departure {
     /// True if a group that stays armed has had its last cut and its move, as far as they were possible.
     pub(super) fn is_done_with(&self, id: GroupId) -> bool {
         self.groups.get(&id).is_some_and(|group| group.phase == Phase::Done)
+    }
+
+    /// True if a group stays armed until its last cut and its move.
+    pub(super) fn keeps_armed(&self, id: GroupId) -> bool {
+        self.groups.contains_key(&id)
+    }
+
+    /// True if a group is left to its standby's takeover. Its lease is not renewed while other containers still stop,
+    /// because the standby would count that time as lost writes.
+    pub(super) fn has_given_up(&self, view: &View, id: GroupId) -> bool {
+        self.groups.get(&id).is_some_and(|group| group.phase == Phase::Done && group.is_here(view))
     }
 
     /// The standby with which a group stays armed, for as long as its data is here.
@@ -136,6 +155,11 @@ impl Departure {
                 // The cancellation needs time to reach the disk.
                 *until = (*until).min(now + self.deadline.since(now + 10 * POLL));
             }
+        }
+
+        // The grace period of a service begins only once its dependents have ended.
+        for own in effects.stops.iter().filter_map(|id| cluster.owned.get(id)) {
+            self.deadline = self.deadline.max(now + own.time_to_stop(cluster.view) + SHUTDOWN_TIMEOUT);
         }
     }
 

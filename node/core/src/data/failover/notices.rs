@@ -10,7 +10,7 @@ use dunlin_gossip::model::GroupId;
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::conditions::{has_majority_without, is_in_force};
-use super::departure::SHUTDOWN_TIMEOUT;
+use super::departure::Departure;
 use super::{FailoverEffects, Situation};
 use crate::lease::message::Message;
 
@@ -20,6 +20,10 @@ const RESEND: Duration = Duration::from_millis(250);
 const SILENCE: Duration = Duration::from_secs(5);
 /// How long a home waits for its own shutdown before it disarms (a guess at the spread between hosts on one UPS).
 const DISARM_DELAY: Duration = Duration::from_secs(3);
+/// How long a home that runs on holds a leaving node while it tries to disarm. A guess.
+const DISARM_PATIENCE: Duration = Duration::from_secs(50);
+/// The longest stay of a leaving node, whatever the homes answer. systemd forces a shutdown after this time.
+const LONGEST_STAY: Duration = Duration::from_mins(30);
 /// A node counts as leaving for this long after its last notice. By then it is down, or grants leases again.
 const NOTICE_LIFE: Duration = Duration::from_secs(15);
 
@@ -48,7 +52,7 @@ impl OwnNotice {
         let now = situation.now;
         let notified = list_dependent_homes(situation);
         let homes = notified.iter().map(|home| (*home, now)).collect();
-        Self { notified, homes, send_at: now, deadline: now + SHUTDOWN_TIMEOUT }
+        Self { notified, homes, send_at: now, deadline: now + LONGEST_STAY }
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -109,17 +113,22 @@ impl LeavingPeers {
             && (standby_of(situation, id).is_some_and(has_waited) || ends_majority(situation, has_waited))
     }
 
-    /// Answers the new notices. `groups` are those that still need their lease and their standby.
+    /// Answers the new notices. `groups` are those of which this node has or wants the lease.
     pub(super) fn answer(
         &mut self,
         situation: Situation<'_>,
         groups: impl Iterator<Item = GroupId> + Clone,
+        departure: Option<&Departure>,
         effects: &mut FailoverEffects,
     ) {
         let needs_voters = ends_majority(situation, |node| self.contains(node));
         for (node, notice) in self.0.iter_mut().filter(|(_, notice)| !notice.is_answered) {
             let needs_vote = needs_voters && situation.voters.contains(node);
-            let is_needed = groups.clone().any(|id| needs_vote || standby_of(situation, id) == Some(*node));
+            let mut open = groups.clone().filter(|id| match departure {
+                Some(departure) if departure.keeps_armed(*id) => !departure.is_done_with(*id) && !departure.is_over(),
+                _ => situation.now < notice.first_at + DISARM_PATIENCE,
+            });
+            let is_needed = open.any(|id| needs_vote || standby_of(situation, id) == Some(*node));
             effects.messages.push((*node, Message::LeavingSeen { is_needed }));
             notice.is_answered = true;
         }

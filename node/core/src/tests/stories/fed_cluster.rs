@@ -7,6 +7,7 @@ use super::backups::{node, send, with_engines};
 use super::copy_reports::volume;
 use super::*;
 use crate::contract::{CopyCommand, CopyReport, FeedOutcome, Readiness, Transfer};
+use crate::data::failover::conditions::is_armed;
 use crate::view::View;
 
 /// Tells what a stream to a node reports instead of a cut, if anything.
@@ -69,6 +70,11 @@ impl FedCluster {
 
     pub(super) fn is_current(&self) -> bool {
         self.group().state == CopyState::Current
+    }
+
+    /// True if all groups are armed.
+    pub(super) fn is_armed(&self) -> bool {
+        self.view().data_groups().iter().all(|(id, group)| is_armed(self.view(), *id, group))
     }
 
     pub(super) fn standby(&self) -> NodeId {

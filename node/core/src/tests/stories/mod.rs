@@ -52,6 +52,7 @@ mod rollbacks;
 mod rollouts;
 mod secrets;
 mod shared_data;
+mod shutdowns;
 mod spare_images;
 mod stand_ins;
 mod standby_images;

@@ -100,6 +100,8 @@ pub(crate) struct Host {
     pub(crate) routes: RouteReport,
     /// The engine refuses to give a running container another address.
     pub(crate) refuses_attach: bool,
+    /// The driver cannot start guards.
+    pub(crate) refuses_guards: bool,
     /// The network map at the agent's last `NetworkChanged` output.
     pub(crate) map: Option<NetworkMap>,
     /// The number of `NetworkChanged` outputs.
@@ -262,6 +264,7 @@ impl Cluster {
                 crashed: false,
                 routes: RouteReport::default(),
                 refuses_attach: false,
+                refuses_guards: false,
                 map: None,
                 announcements: 0,
                 skip: BTreeSet::new(),
@@ -672,7 +675,14 @@ impl Cluster {
                     container.map(|spec| spec.network_address = Some(address)).ok_or_else(|| "refused".to_string());
                 DriverEvent::Attached { alloc, attempt, address, outcome }
             }
-            DriverCommand::Extend { .. } | DriverCommand::Guard { .. } | DriverCommand::Resume { .. } => return,
+            DriverCommand::Guard { alloc, attempt, until } => {
+                let outcome = match until {
+                    Some(_) if host.refuses_guards => Err("no control group".to_string()),
+                    until => Ok(until.is_some()),
+                };
+                DriverEvent::Guarded { alloc, attempt, outcome }
+            }
+            DriverCommand::Extend { .. } | DriverCommand::Resume { .. } => return,
             DriverCommand::WatchPorts { alloc, .. }
                 if host.facts.as_ref().is_some_and(|it| !it.server_ports.is_empty()) =>
             {
