@@ -3,6 +3,7 @@
 //! Only the home writes a group's record. It feeds the standby that the record names, once that record is on its disk.
 //! `docs/src/design/standbys.md` has the invariants.
 
+pub(crate) mod advice;
 mod feed;
 pub(crate) mod old_data;
 mod plan;

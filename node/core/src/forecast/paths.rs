@@ -8,6 +8,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
 
 use crate::data::failover::conditions::has_majority_without;
+use crate::data::standby::advice::advise_against_failover;
 use crate::view::headers::live_headers;
 use crate::view::{Site, Sites, View};
 
@@ -30,10 +31,11 @@ impl Partition {
     }
 
     /// The remedy for armed data that would reach no majority of the voters.
-    pub(super) fn data_remedy(self, volume: &str) -> String {
+    pub(super) fn data_remedy(self, view: &View, volume: &str) -> String {
+        let commands = advise_against_failover(view, volume);
         match self {
-            Self::Relay => format!("dunlin volume protect standby {volume} # or add a second public node"),
-            Self::Uplink => format!("dunlin volume protect standby {volume} # or add a node at a third site"),
+            Self::Relay => format!("{commands} # or add a second public node"),
+            Self::Uplink => format!("{commands} # or add a node at a third site"),
         }
     }
 }

@@ -82,10 +82,10 @@ fn find_obstacle(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup)
 fn explain_unarmed(view: &View, voters: &[NodeId], volume: &str) -> (String, String) {
     let group = view.group_of(&VolumeName(volume.to_string()));
     match group.and_then(|(id, group)| find_obstacle(view, voters, id, group)) {
-        Some(why) => (format!("{volume} would not fail over: {why}"), why.remedy(volume)),
+        Some(why) => (format!("{volume} would not fail over: {why}"), why.remedy(view, volume)),
         None if group.is_some_and(|(_, group)| is_being_restored(view, group)) => (
             format!("{volume} is being restored, and does not fail over at the end of that"),
-            Unarmed::Moving.remedy(volume),
+            Unarmed::Moving.remedy(view, volume),
         ),
         None => (
             format!("{volume} is still getting ready for failover, or too few nodes would be left"),
@@ -112,7 +112,9 @@ fn judge_partitioned_data(view: &View, voters: &[NodeId], change: &DataChange, p
     let cause = partition.cause();
     let stays = format!("{first} would stay on {home}, which visitors would not reach");
     let (why, remedy) = match change.action()? {
-        DataAction::Stop => (format!("{home} would lose the lease of {first} {cause}"), partition.data_remedy(first)),
+        DataAction::Stop => {
+            (format!("{home} would lose the lease of {first} {cause}"), partition.data_remedy(view, first))
+        }
         DataAction::Promote if is_armed && why.is_empty() && partition == Partition::Relay => {
             (format!("{other} could not take {first} over {cause}"), "add a second public node".to_string())
         }
@@ -132,11 +134,21 @@ fn judge_data(view: &View, voters: &[NodeId], change: &DataChange) -> Option<Ris
     let first = change.volumes.first()?;
     let protect = format!("dunlin volume protect failover {first}");
     let (why, remedy) = match change.action()? {
-        DataAction::Lose if why.is_empty() => (format!("{first} has no other copy"), protect),
-        DataAction::Lose => (format!("{first} would be lost: {why}"), "dunlin volume ls".to_string()),
-        DataAction::Promote if !why.is_empty() => {
-            (format!("{other} could not take {first} over: {why}"), Unarmed::Concern(why.clone()).remedy(first))
+        DataAction::Lose if why.is_empty() => {
+            let name = VolumeName(first.clone());
+            match view.find_exclusion(&name) {
+                Some(cause) => {
+                    let remedy = Unarmed::Excluded(name, cause.clone()).remedy(view, first);
+                    (format!("{first} has no other copy: {cause}"), remedy)
+                }
+                None => (format!("{first} has no other copy"), protect),
+            }
         }
+        DataAction::Lose => (format!("{first} would be lost: {why}"), "dunlin volume ls".to_string()),
+        DataAction::Promote if !why.is_empty() => (
+            format!("{other} could not take {first} over: {why}"),
+            Unarmed::StandbyUnfit(why.clone()).remedy(view, first),
+        ),
         DataAction::Promote if change.wants_failover => explain_unarmed(view, voters, first),
         DataAction::Promote => (format!("an operator would have to promote the copy of {first}"), protect),
         DataAction::Stop => (format!("{home} would lose the lease of {first}"), "add nodes".to_string()),

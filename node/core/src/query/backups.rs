@@ -14,6 +14,7 @@ use crate::contract::ProblemReason;
 use crate::data::backup::coverage::{self, Coverage};
 use crate::data::backup::schedule;
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
+use crate::data::standby::advice::advise_on_exclusion;
 use crate::engine::Node;
 use crate::text::node_name;
 use crate::view::View;
@@ -103,7 +104,11 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         let Coverage::Missing(why) = coverage else { continue };
         let text = format!("is in no backup: {why}");
         let row = ProblemRow::new(&ProblemReason::NotBackedUp, SubjectKind::Volume, volume.to_string(), text);
-        rows.push(ProblemRow { remedy: format!("dunlin volume protect standby {volume} # or: off"), ..row });
+        let remedy = match view.find_exclusion(volume) {
+            Some(_) => advise_on_exclusion(view, volume),
+            None => format!("dunlin volume protect standby {volume} # or: off"),
+        };
+        rows.push(ProblemRow { remedy, ..row });
     }
     for volume in coverage::list_uncopied(view).iter().filter(|volume| !coverage::is_declined(view, volume)) {
         let text = "is in no backup: a file server has it, or each host or replica has its own".to_string();

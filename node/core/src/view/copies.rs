@@ -147,6 +147,11 @@ impl View {
         groups.find(|(_, group)| group.members.get(volume) == Some(&home.since))
     }
 
+    /// Why the home of a protected volume has left it out of its group, if it has.
+    pub(crate) fn find_exclusion(&self, volume: &VolumeName) -> Option<&String> {
+        self.groups_on(self.volumes.get(volume)?.node).find_map(|(_, group)| group.excluded.get(volume))
+    }
+
     /// The protection of a volume, unless it is off. A journal has that of its database.
     pub(crate) fn protection_of(&self, volume: &VolumeName) -> Option<&Protection> {
         let owner = self.volumes.get(volume).and_then(|home| Some(&home.implicit.as_ref()?.owner));

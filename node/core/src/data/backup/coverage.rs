@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{CopyState, DataGroup, GroupId, Home, MovedData, VolumeName};
+use dunlin_gossip::model::{CopyState, DataGroup, GroupId, MovedData, VolumeName};
 
 use crate::data::deploy::host_paths::list_written;
 use crate::data::deploy::protection::{is_worth_copying, list_homeless};
@@ -24,8 +24,7 @@ pub(crate) enum Coverage {
     Missing(String),
 }
 
-fn judge(view: &View, volume: &VolumeName, home: &Home) -> Coverage {
-    let mut groups = view.data_groups().values().filter(|group| group.home == home.node);
+fn judge(view: &View, volume: &VolumeName) -> Coverage {
     if view.group_of(volume).is_some() {
         Coverage::Wanted
     } else if is_declined(view, volume) {
@@ -33,14 +32,14 @@ fn judge(view: &View, volume: &VolumeName, home: &Home) -> Coverage {
     } else if view.protection_of(volume).is_none() {
         Coverage::Missing("backups are made from a standby, and it has none".to_string())
     } else {
-        groups.find_map(|group| group.excluded.get(volume)).cloned().map_or(Coverage::Wanted, Coverage::Missing)
+        view.find_exclusion(volume).cloned().map_or(Coverage::Wanted, Coverage::Missing)
     }
 }
 
 /// Judges all data that a service could wait for.
 pub(crate) fn judge_all(view: &View) -> impl Iterator<Item = (&VolumeName, Coverage)> {
     let used = view.volumes().iter().filter(|(volume, home)| is_worth_copying(view, volume, home));
-    used.map(|(volume, home)| (volume, judge(view, volume, home)))
+    used.map(|(volume, _)| (volume, judge(view, volume)))
 }
 
 /// The written data that no backup can have: it has no home, or is an unnamed volume of one of several replicas.

@@ -13,6 +13,7 @@ use dunlin_gossip::time::{Duration, Wall};
 
 use super::visitors::{is_on_only_entry, lacks_live_entry};
 use crate::data::moves::check_members;
+use crate::data::standby::advice::advise_against_failover;
 use crate::text::node_name;
 use crate::view::View;
 use crate::view::mounts::is_within;
@@ -31,10 +32,15 @@ pub(crate) enum Unarmed {
     /// The cluster has enough live nodes, but has not made them voters yet.
     NewNodes,
     NoCurrentCopy,
-    /// The services also need this data, which has no copy.
+    /// The services also need this data, which is not protected.
     NotCopied(VolumeName),
-    /// The home has reported this about the copy or the standby.
-    Concern(String),
+    /// The services also need this data, which the home cannot copy, for this reason.
+    Excluded(VolumeName, String),
+    /// The standby could not run the services, for this reason.
+    StandbyUnfit(String),
+    CheckFailed,
+    /// The home cannot keep the containers under the lease, as this message says.
+    Unguarded(String),
     /// The homes of the data may not change, for this reason.
     Immovable(String),
     Moving,
@@ -58,7 +64,7 @@ impl Unarmed {
     }
 
     /// The command that removes the cause for a volume, or else shows it.
-    pub(crate) fn remedy(&self, volume: &str) -> String {
+    pub(crate) fn remedy(&self, view: &View, volume: &str) -> String {
         match self {
             Self::TooFewVoters => "dunlin token create".to_string(),
             Self::NoCurrentCopy | Self::Immovable(_) | Self::Moving => "dunlin volume ls".to_string(),
@@ -66,13 +72,19 @@ impl Unarmed {
                 "dunlin volume protect failover {name} # or start without it: x-dunlin.cache with `protect: off`"
             ),
             Self::NotCopied(name) => format!("dunlin volume protect failover {name}"),
-            Self::Concern(_) => format!("dunlin volume protect failover {volume} --on NODE # or remove that cause"),
+            Self::Excluded(name, _) => {
+                let cache = if name.is_folder() { "; or use x-dunlin.cache with `protect: off`" } else { "" };
+                format!("dunlin volume ls # remove that cause, then: dunlin volume protect failover {name}{cache}")
+            }
+            Self::StandbyUnfit(_) => {
+                format!("dunlin volume protect failover {volume} --on NODE # or remove that cause")
+            }
+            Self::CheckFailed => format!("dunlin volume check {volume}"),
+            Self::Unguarded(_) => "journalctl -u dunlin # on its home, which tries again each minute".to_string(),
             Self::StandbyClosed(_) => format!("dunlin volume protect failover {volume} --on NODE"),
             Self::Flapping => "dunlin events".to_string(),
             Self::NewNodes | Self::StandbyDown(_) | Self::VotersDown | Self::EntriesDown => "dunlin nodes".to_string(),
-            Self::OnlyEntry(_) => {
-                format!("dunlin volume protect standby {volume} # or add a second public node")
-            }
+            Self::OnlyEntry(_) => format!("{} # or add a second public node", advise_against_failover(view, volume)),
         }
     }
 }
@@ -84,7 +96,10 @@ impl fmt::Display for Unarmed {
             Self::NewNodes => f.write_str("nodes have just joined, and need half a minute to count for a majority"),
             Self::NoCurrentCopy => f.write_str("it has no current copy on another node"),
             Self::NotCopied(name) => write!(f, "its services also need {name}, which has no copy"),
-            Self::Concern(text) | Self::Immovable(text) => f.write_str(text),
+            Self::Excluded(name, why) => write!(f, "its services also need {name}, which is not copied: {why}"),
+            Self::StandbyUnfit(why) => write!(f, "its standby could not run it: {why}"),
+            Self::CheckFailed => f.write_str("a check of its copy has failed"),
+            Self::Unguarded(text) | Self::Immovable(text) => f.write_str(text),
             Self::Moving => f.write_str("it is being moved or restored"),
             Self::Flapping => write!(f, "{MAX_TAKEOVERS} takeovers pause failover until an hour after the first"),
             Self::StandbyClosed(node) => write!(f, "its standby {node} is drained or cordoned"),
@@ -132,7 +147,10 @@ pub(crate) fn check_takeover(view: &View, group: &DataGroup) -> Result<NodeId, U
         return Err(Unarmed::OnlyEntry(node_name(view, group.home)));
     }
     if let Some(name) = view.find_uncopied(group).iter().find(|name| !view.is_expendable(name)) {
-        return Err(Unarmed::NotCopied(name.clone()));
+        return Err(match view.find_exclusion(name) {
+            Some(why) => Unarmed::Excluded(name.clone(), why.clone()),
+            None => Unarmed::NotCopied(name.clone()),
+        });
     }
     check_members(view, &group.members).map_err(Unarmed::Immovable)?;
     Ok(standby)
@@ -182,12 +200,12 @@ pub(crate) fn find_standby(
         return Err(Unarmed::EntriesDown);
     }
     let mut concerns = group.concerns.iter().filter_map(|(concern, text)| match concern {
-        Concern::CannotRun | Concern::NoImage => Some(format!("its standby could not run it: {text}")),
-        Concern::Damaged | Concern::MissedWrite => Some("a check of its copy has failed".to_string()),
-        Concern::Unguarded => Some(text.clone()),
+        Concern::CannotRun | Concern::NoImage => Some(Unarmed::StandbyUnfit(text.clone())),
+        Concern::Damaged | Concern::MissedWrite => Some(Unarmed::CheckFailed),
+        Concern::Unguarded => Some(Unarmed::Unguarded(text.clone())),
         Concern::Waiting | Concern::NoRoom | Concern::NoHistory => None,
     });
-    concerns.next().map_or(Ok(standby), |text| Err(Unarmed::Concern(text)))
+    concerns.next().map_or(Ok(standby), Err)
 }
 
 /// True if a group's record lets its present standby take over all its data.

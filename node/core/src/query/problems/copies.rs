@@ -13,7 +13,8 @@ use super::loss::find_cause;
 use crate::contract::ProblemReason;
 use crate::data::deploy::protection::has_other_host;
 use crate::data::failover::conditions::{Unarmed, awaits_takeover, find_standby, find_successor, is_outvoted};
-use crate::data::standby::scope::list_named;
+use crate::data::standby::advice::advise_on_exclusion;
+use crate::data::standby::scope::{Scope, ask_for_consent, list_named};
 use crate::engine::Node;
 use crate::query::SubjectKind;
 use crate::query::volumes::OUTVOTED;
@@ -82,6 +83,17 @@ fn find_cause_of_state(node: &Node, group: &DataGroup) -> Option<String> {
     find_cause(node, former_homes.chain(group.former_standbys.keys().copied()))
 }
 
+/// Why a home keeps the copy of a group itself, and the remedy unless that text names it.
+fn explain_own_copy(view: &View, group: &DataGroup) -> (String, &'static str) {
+    let protections = &view.copies.protections;
+    let scope = Scope::of(protections, group.members.keys(), |node| *node != group.home);
+    if scope.lacks_consent(view, group.home) {
+        (ask_for_consent(protections, group.members.keys()), "")
+    } else {
+        ("no other node can take it".to_string(), "dunlin nodes # start or undrain another node, or free space on it")
+    }
+}
+
 fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     let view = node.view();
     let home = home_name(view, group.home);
@@ -93,7 +105,7 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     let asked =
         group.excluded.iter().filter(|(name, _)| view.protection_of(name).is_some_and(|it| it.size_limit.is_none()));
     let not_copied = asked.map(|(name, why)| {
-        let remedy = format!("dunlin volume protect off {name}");
+        let remedy = advise_on_exclusion(view, name);
         row(ProblemReason::NoStandby, name.to_string(), format!("is not copied: {why}"), remedy)
     });
     let mut rows: Vec<ProblemRow> = not_copied.collect();
@@ -136,19 +148,15 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
             Some(of_all(ProblemReason::HomeDown, text, &format!("dunlin volume promote {first}")))
         }
         CopyState::Copying | CopyState::Current if group.standby == Some(group.home) && has_other_host(view) => {
-            let text = format!("has its copy only on {home}, because no other node in its LAN can take it");
-            Some(of_all(ProblemReason::NoStandby, text, "dunlin volume protect standby --on NODE"))
+            let (why, remedy) = explain_own_copy(view, group);
+            Some(of_all(ProblemReason::NoStandby, format!("has its copy only on {home}: {why}"), remedy))
         }
         CopyState::Copying | CopyState::Current => None,
         CopyState::Missing(why) => Some(of_all(ProblemReason::NoStandby, format!("has no standby: {why}"), list)),
         CopyState::Behind { since, why } => {
             let text = format!("has no current copy on {standby}: {why}");
-            let remedy = if group.standby.is_some_and(|node| view.is_up(node)) && !view.allows_long_pauses(group) {
-                "dunlin volume ls # if pauses are too short, deploy with x-dunlin.copy_pause"
-            } else {
-                list
-            };
-            Some(ProblemRow { since_ms: Some(since.0), ..of_all(ProblemReason::StandbyBehind, text, remedy) })
+            // Only the home knows the cause, so its text names the remedy.
+            Some(ProblemRow { since_ms: Some(since.0), ..of_all(ProblemReason::StandbyBehind, text, list) })
         }
         CopyState::Diverged(name) => {
             let text = format!(
@@ -167,7 +175,10 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         let problem = match concern {
             Concern::CannotRun | Concern::NoImage | Concern::Unguarded => continue,
             Concern::Waiting => of_all(ProblemReason::StandbyAwaited, format!("is not in use: {home} {text}"), list),
-            Concern::NoRoom => of_all(ProblemReason::StandbyFull, format!("cannot be copied: {text}"), list),
+            Concern::NoRoom => {
+                let remedy = format!("df -h # on {standby}: free some space there");
+                of_all(ProblemReason::StandbyFull, format!("cannot be copied: {text}"), &remedy)
+            }
             Concern::NoHistory => {
                 of_all(ProblemReason::HistoryFailed, format!("gets no history on {standby}: {text}"), list)
             }
@@ -205,7 +216,7 @@ fn of_failover(node: &Node, id: GroupId, group: &DataGroup, wall: Wall) -> Optio
             Unarmed::EntriesDown => find_cause(node, view.sites().candidates().keys().copied()),
             _ => None,
         };
-        (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(&first.0), caused_by)
+        (ProblemReason::NoFailover, format!("would not fail over: {why}"), why.remedy(view, &first.0), caused_by)
     };
     Some(ProblemRow {
         node: Some(home),

@@ -51,7 +51,7 @@ fn report(cluster: &mut Cluster, n: usize, progress: Progress) {
     edit(cluster, n, BackupEdit::Report("s3".into(), progress));
 }
 
-fn add_target(cluster: &mut Cluster) {
+pub(super) fn add_target(cluster: &mut Cluster) {
     let target = BackupTarget {
         since: cluster.wall(),
         location: "s3:https://example.com/b".into(),

@@ -5,6 +5,8 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{DriverKind, Exposure, NodeOrders, PortOpening, Protection, ProtectionLevel, Service};
 
 use super::copy_reports::{GROUP, arm, mounting, volume, with_standby_in};
+use super::data_remedies::{await_end, await_problem, follow, protect_on_second_node};
+use super::fed_cluster::FedCluster;
 use super::*;
 use crate::data::failover::conditions::{Unarmed, find_standby, is_armed};
 use crate::data::failover::visitors::lacks_live_entry;
@@ -65,6 +67,17 @@ fn view_with_shop(servers: usize, home: usize, host_name: &str) -> View {
 
 fn find_obstacle(view: &View) -> Option<Unarmed> {
     find_standby(view, &[0, 1, 2, 3, 4].map(id), GROUP, &view.data_groups()[&GROUP], None).err()
+}
+
+#[test]
+fn remedy_for_data_on_the_only_entry_turns_failover_off_for_each_member() {
+    let mut fed = FedCluster::around(start(3, 1), |cluster| {
+        cluster.deploy(0, &[("db", mounting(&["data", "files"], &[])), ("web", with_route(PUBLIC))]);
+    });
+    protect_on_second_node(&mut fed, ProtectionLevel::Failover);
+    let problem = await_problem(&mut fed, "no-failover", "visitors reach only n0");
+    follow(&mut fed, &problem.remedy);
+    await_end(&mut fed, "no-failover");
 }
 
 #[test]

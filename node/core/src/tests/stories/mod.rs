@@ -11,6 +11,7 @@ mod cluster;
 mod conflicts;
 mod copy_reports;
 mod crons;
+mod data_remedies;
 mod dependencies;
 mod deploys;
 mod dns;

@@ -23,7 +23,7 @@ const LAN: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const MIXED: [&str; 3] = ["10.0.0.1", "10.0.0.2", "198.51.100.3"];
 
 /// Starts one node for each address.
-fn start(addresses: &[&str]) -> Cluster {
+pub(super) fn start(addresses: &[&str]) -> Cluster {
     Cluster::prepared(addresses.len(), |n, host| {
         let address: IpAddr = addresses[n].parse().expect("an address");
         host.header.drivers.push(DriverKind::Docker);
@@ -59,7 +59,7 @@ fn send(cluster: &mut Cluster, request: Request) -> Vec<String> {
 }
 
 /// Writes the cluster's level with the bytes that 0.4.0 writes.
-fn protect_as_released(cluster: &mut Cluster) {
+pub(super) fn protect_as_released(cluster: &mut Cluster) {
     let setting = Setting::Protection(None, Encoded(Protection::new(ProtectionLevel::Standby)));
     send(cluster, Request::Sealed(SealedEdit::Backup(Box::new(BackupEdit::RestoreSetting(setting)))));
 }
