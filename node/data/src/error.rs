@@ -97,6 +97,9 @@ pub enum CopyError {
     /// The destination holds other data.
     #[error("{0:?} holds other data")]
     Occupied(PathBuf),
+    /// No copy can take the place of data that Linux refuses to rename.
+    #[error("{0:?} is immutable or append-only, so it cannot be replaced; allow that with `chattr -ia`")]
+    Immutable(PathBuf),
     /// The finished copy is gone.
     #[error("the copy in {0:?} is gone")]
     Lost(PathBuf),

@@ -42,7 +42,8 @@ pub use parents::Parents;
 pub use root::{Examined, examine, find_mark};
 pub use send::{CutOutcome, FREEZE_LIMIT, Hindrance, Hold, Original, PATIENCE, Progress, Proof, Sender, Writers};
 pub use staging::{
-    CopyId, STAGING_PREFIX, check_destination, choose_staging_parent, install, is_occupied, is_staging_name,
+    CopyId, STAGING_PREFIX, check_destination, check_replaceable, choose_staging_parent, install, is_occupied,
+    is_staging_name,
 };
 pub use wire::Channel;
 

@@ -145,6 +145,8 @@ fn compare_with_copy(place: &Path, staging: &Path) -> Result<(), CopyError> {
         compared += ENTRY_COST + own.metadata.len().max(other.metadata.len());
         let is_same = match own.metadata.file_type() {
             kind if kind != other.metadata.file_type() || compared > MAX_COMPARED => false,
+            // The place could not be deleted.
+            _ if crate::staging::is_immutable(&place.iter().chain(path).collect::<PathBuf>()) => false,
             kind if kind.is_file() => fs::read(own.alias()).at(place)? == fs::read(other.alias()).at(staging)?,
             kind if kind.is_symlink() => own.read_link().at(place)? == other.read_link().at(staging)?,
             kind => kind.is_dir(),

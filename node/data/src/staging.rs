@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use dunlin_atomic_file::ignore_missing;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, CopyError};
@@ -163,6 +163,25 @@ pub fn check_destination(staging: &Path, destination: &Path) -> Result<(), CopyE
     let _is_renamed = fs::remove_dir(staging.join(PROBE));
     let _has_copy = fs::remove_dir(staging);
     result
+}
+
+/// Checks that an installation could rename the data at a place. At a mount point, it renames each entry instead.
+///
+/// # Errors
+/// One of them is immutable or append-only, or the mount point cannot be read.
+pub fn check_replaceable(place: &Path) -> Result<(), CopyError> {
+    let mut renamed = vec![place.to_owned()];
+    if crate::mount_point::is_mount_point(place) {
+        let names = Entry::open_root(place).and_then(|folder| folder.list()).at(place)?;
+        renamed.extend(names.into_iter().map(|name| place.join(name)));
+    }
+    renamed.into_iter().find(|path| is_immutable(path)).map_or(Ok(()), |path| Err(CopyError::Immutable(path)))
+}
+
+/// True after `chattr +i` or `chattr +a`.
+pub(crate) fn is_immutable(path: &Path) -> bool {
+    let status = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    status.is_ok_and(|status| status.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND))
 }
 
 /// Fails unless the disk of a file or folder can take this many more bytes, and keep its reserve.

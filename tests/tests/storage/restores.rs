@@ -31,6 +31,34 @@ fn start_with_point(hosts: u8) -> (Site, String) {
 }
 
 #[test]
+#[ignore = "takes half a minute"]
+fn immutable_file_keeps_no_restored_service_down() {
+    if !can_run("immutable_file_keeps_no_restored_service_down") {
+        return;
+    }
+    let site = Site::start(2);
+    let home = &site.hosts[0];
+    deploy_shop(&site);
+    home.sh("touch shop/uploads/key");
+    wait_for_writes(home, "shop_data");
+    let point = home.sh("dunlin volume history shop_data --save --json | jq -r '.points | max_by(.at_ms).id'");
+    let restore = ["volume", "restore", "shop_data", "--point", &point, "--yes"];
+    write(home, "two");
+
+    home.sh("chattr +i shop/uploads shop/uploads/key");
+    let refusal = run(home, "/root", &restore).unwrap_err();
+    assert!(refusal.contains("\"/root/shop/uploads\" is immutable"), "{refusal}");
+    assert_eq!(read(home), "one two / one two");
+
+    home.sh("chattr -i shop/uploads");
+    run(home, "/root", &restore).unwrap();
+    assert_eq!(read(home), "one / one");
+    until_shown(home, &["problems"], "/root/shop/uploads.replaced-");
+    home.sh("chattr -i shop/uploads.replaced-*/key; rm -r shop/uploads.replaced-*");
+    wait_for_problem(home, "writes-set-aside", false);
+}
+
+#[test]
 fn restore_fails_if_a_promotion_overtakes_it() {
     if !can_run("restore_fails_if_a_promotion_overtakes_it") {
         return;

@@ -46,6 +46,14 @@ fn file_name(volume: &VolumeName) -> String {
     format!("{:016x}.json", hash64(volume.0.as_bytes()))
 }
 
+/// Deletes data that a copy has replaced, and that the history has had. Returns false if some of it stays, as an
+/// immutable file does. The copy is in its place by then, so the services need not wait for an operator.
+fn delete_replaced(path: &Path) -> bool {
+    tracing::info!(?path, "deletes the data that a copy has replaced; the history has had it");
+    let deleted = std::fs::remove_file(path).or_else(|_| std::fs::remove_dir_all(path));
+    deleted.inspect_err(|error| tracing::warn!(?path, %error, "cannot delete all of the replaced data")).is_ok()
+}
+
 impl Arrival {
     fn list(dirs: &AllocDirs) -> impl Iterator<Item = Self> {
         let files = std::fs::read_dir(dirs.moves()).into_iter().flatten().flatten();
@@ -97,9 +105,11 @@ impl Arrival {
         let parents = copy.find_parents(name);
         let installed = copy.hold_files(|| dunlin_data::install(staging, *id, &destination, &parents, free));
         let mut set_aside = installed.map_err(permanent)?.then_some(aside);
-        if let Some(path) = set_aside.take_if(|_| self.seal.in_the_way == InTheWay::IsDeleted) {
-            tracing::info!(%name, path, "deletes the data that a restore has replaced; a point has it");
-            std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).map_err(permanent)?;
+        if self.seal.in_the_way == InTheWay::IsDeleted
+            && let Some(path) = &set_aside
+            && delete_replaced(path.as_ref())
+        {
+            set_aside = None;
         }
         Self { is_installed: true, ..self }.save(dirs).map_err(permanent)?;
         Ok(set_aside)
@@ -111,14 +121,11 @@ impl Arrival {
         let aside = place.join(format!(".replaced-{}", self.seal.id));
         let is_saved = self.seal.in_the_way == InTheWay::IsDeleted || is_mount_free(place, self.seal.group);
         let has_aside = mount_point::install(staging, self.member.id, place, &aside).map_err(permanent)?;
-        if has_aside && is_saved {
-            tracing::info!(?aside, "deletes the data that a copy has replaced; the history has had it");
-            std::fs::remove_dir_all(&aside).map_err(permanent)?;
-        }
+        let is_deleted = has_aside && is_saved && delete_replaced(&aside);
 
         Self { is_installed: true, ..self.clone() }.save(dirs).map_err(permanent)?;
         mount_point::remove_staging(staging);
-        Ok((has_aside && !is_saved).then(|| aside.display().to_string()))
+        Ok((has_aside && !is_deleted).then(|| aside.display().to_string()))
     }
 }
 

@@ -264,6 +264,9 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
     let (destination, mut staging) = find_places(&name, offer.group, info, dirs);
     // A restore saves the data at its place as a point, and then replaces it.
     let is_restore = root.path.is_some() && !offer.is_to_itself;
+    if is_restore {
+        dunlin_data::check_replaceable(&destination).map_err(permanent)?;
+    }
     let may_lie_inside = name.is_folder() && !root.data.is_file && (root.path.is_none() || is_restore);
     if may_lie_inside && mount_point::is_mount_point(&destination) {
         let inside = destination.join(staging.file_name().unwrap_or_default());
