@@ -29,6 +29,9 @@ pub enum CopyError {
     /// A copy would lack the files of another file system.
     #[error("{0:?} is a mount point, which cannot be copied")]
     MountPoint(PathBuf),
+    /// A path is beyond the limits of a copy. This is its beginning, because no message has room for all of it.
+    #[error("a path is too long to be copied; shorten or delete it below {0:?}")]
+    PathTooLong(PathBuf),
     /// A copy could not be renamed into this folder.
     #[error("{0:?} takes no copy: it is a separate subvolume, or a mount point that you have to empty first")]
     OtherMount(PathBuf),

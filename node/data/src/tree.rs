@@ -4,7 +4,7 @@
 //! type known, so no pipe or device is ever opened for reading.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -19,6 +19,15 @@ use rustix::io::Errno;
 
 use crate::error::{AtPath as _, CopyError};
 use crate::staging::is_staging_name;
+
+/// Linux refuses a path with this many bytes in one call.
+const PATH_MAX: usize = libc::PATH_MAX as usize;
+/// The most bytes of a path below a root. Each folder's whole path is kept in memory, and goes into messages.
+pub(crate) const MAX_PATH: usize = 65_536;
+/// The most bytes of a path that a receiver of version 0.5.0 can open below the folder `data` of its copy.
+pub(crate) const MAX_SHORT_PATH: usize = PATH_MAX - "data/\0".len();
+/// The most names in a path: as many as fit into [`PATH_MAX`]. The deletion of a tree takes stack for each level.
+const MAX_DEPTH: usize = PATH_MAX / 2;
 
 /// A file's device and inode. On Btrfs, the subvolumes of one mount have different devices and equal inode numbers.
 pub(crate) type Identity = (u64, u64);
@@ -46,6 +55,9 @@ impl Entry {
         if path.as_os_str().is_empty() {
             return Self::new(self.handle.try_clone()?);
         }
+        if let Some((folder, rest)) = split_long_path(path) {
+            return self.open(folder)?.open(rest);
+        }
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let rules = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         match rustix::fs::openat2(&self.handle, path, flags, Mode::empty(), rules) {
@@ -56,10 +68,6 @@ impl Entry {
 
     /// Keeps the rules of [`Self::open`] before Linux 5.6. A link is opened as itself, so the next step fails.
     fn open_stepwise(&self, path: &Path, flags: OFlags) -> io::Result<Self> {
-        // A receiver with `openat2` could not apply a longer path.
-        if path.as_os_str().len() >= libc::PATH_MAX as usize {
-            return Err(Errno::NAMETOOLONG.into());
-        }
         let mount = read_mount_id(&self.handle)?;
         let mut handle = self.handle.try_clone()?;
         for component in path.components() {
@@ -130,6 +138,22 @@ impl Entry {
     }
 }
 
+/// Splits a path that is too long for one call into the longest beginning that is not, and the rest.
+fn split_long_path(path: &Path) -> Option<(&Path, &Path)> {
+    let bytes = path.as_os_str().as_bytes();
+    let slash = bytes.get(..PATH_MAX)?.iter().rposition(|byte| *byte == b'/').filter(|slash| *slash > 0)?;
+    Some((OsStr::from_bytes(&bytes[..slash]).as_ref(), OsStr::from_bytes(&bytes[slash + 1..]).as_ref()))
+}
+
+/// Refuses a path below a root that has more than `max_bytes`, or too many names. `label` is the root's path.
+pub(crate) fn check_length(path: &Path, max_bytes: usize, label: &Path) -> Result<(), CopyError> {
+    let length = path.as_os_str().len();
+    if length > max_bytes || (length > PATH_MAX && path.iter().count() > MAX_DEPTH) {
+        return Err(CopyError::PathTooLong(label.iter().chain(path.iter().take(2)).collect()));
+    }
+    Ok(())
+}
+
 /// Identifies a file's mount. Its device would not: a bind mount keeps that, and a subvolume has its own.
 fn read_mount_id(file: &File) -> io::Result<u64> {
     // The error must not look like that of an entry that has vanished.
@@ -148,6 +172,7 @@ pub(crate) fn walk(
     let mut pending = vec![PathBuf::new()];
     while let Some(path) = pending.pop() {
         let Some(entry) = root.find(&path, label)? else { continue };
+        check_length(&path, MAX_PATH, label)?;
         visit(&path, &entry)?;
         if entry.metadata.is_dir() {
             let names = entry.list().at(&label.join(&path))?;

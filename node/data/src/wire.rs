@@ -18,7 +18,7 @@ use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks, MAX_BLOCK};
 use crate::error::CopyError;
 use crate::parents::Parents;
-use crate::tree::Entry;
+use crate::tree::{Entry, MAX_PATH, MAX_SHORT_PATH};
 
 /// The longest message. The extended attributes of one file are the largest part of any.
 const MAX_MESSAGE: usize = 1 << 20;
@@ -139,16 +139,23 @@ pub(crate) const PARENTS_QUESTION: Range<u32> = Range { start: u32::MAX, end: u3
 const FIXED_FLAGS: u32 = 0b1101;
 /// The flag that allows [`Command::Rename`] in a root.
 const TAKES_RENAMES: u32 = 0b0010;
+/// The flag that allows paths of up to [`MAX_PATH`]. A receiver of 0.5.0 would confirm a cut that it cannot apply.
+const TAKES_LONG_PATHS: u32 = 0b1_0000;
 
 /// Ends the answer to [`Command::List`] with the root's flags, as a block that no entry follows.
 pub(crate) fn encode_flags(takes_renames: bool) -> Reply {
-    let index = FIXED_FLAGS | if takes_renames { TAKES_RENAMES } else { 0 };
+    let index = FIXED_FLAGS | TAKES_LONG_PATHS | if takes_renames { TAKES_RENAMES } else { 0 };
     Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
 }
 
 /// True if the last blocks of the answer to [`Command::List`] allow renames.
 pub(crate) fn takes_renames(blocks: &[Block]) -> bool {
     blocks.first().is_some_and(|block| block.index & TAKES_RENAMES != 0)
+}
+
+/// The most bytes of a path that the last blocks of the answer to [`Command::List`] allow.
+pub(crate) fn decode_max_path(blocks: &[Block]) -> usize {
+    if blocks.first().is_some_and(|block| block.index & TAKES_LONG_PATHS != 0) { MAX_PATH } else { MAX_SHORT_PATH }
 }
 
 impl Command {
@@ -353,5 +360,19 @@ impl Channel {
                 Err(_) => return error,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_receiver_with_the_flag_gets_long_paths() {
+        let Reply::Blocks(own) = encode_flags(true) else { panic!("the flags are a block") };
+        assert_eq!(decode_max_path(&own), MAX_PATH);
+
+        let of_0_5_0 = Block { index: FIXED_FLAGS | TAKES_RENAMES, hash: Block::UNKNOWN };
+        assert_eq!(decode_max_path(&[of_0_5_0]), 4_090);
     }
 }

@@ -14,7 +14,7 @@ use crate::file_system::FileSystem;
 use crate::parents::Parents;
 use crate::root::{measure, read_mark};
 use crate::tree::Entry;
-use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, digest_known, takes_renames};
+use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, decode_max_path, digest_known, takes_renames};
 
 /// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
 const MAX_ADOPTED_NUMBER: u64 = 1 << 62;
@@ -39,7 +39,7 @@ impl Sender {
             let mut files = known.as_mut().map_or_else(KnownFiles::new, |known| self.announce_known(root, known));
             let announced = files.len();
             self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
-            self.sources[root].takes_renames = self.read_list(root, &mut files)?;
+            self.read_list(root, &mut files)?;
             has_resumed |= files.len() < announced;
         }
         self.channel.queue(&Command::TailObstacle(None), &[]);
@@ -103,9 +103,9 @@ impl Sender {
         files
     }
 
-    /// Fills the index of a root. The known files that the receiver confirms move there. Returns true if the root
-    /// takes renames.
-    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<bool, CopyError> {
+    /// Fills the index of a root. The known files that the receiver confirms move there. Also records which
+    /// commands the receiver takes for that root.
+    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<(), CopyError> {
         let mut blocks = Vec::new();
         loop {
             self.progress.advance(0)?;
@@ -121,7 +121,11 @@ impl Sender {
                     let copied = known.remove(path.as_ref()).ok_or(CopyError::Protocol)?;
                     self.sources[root].index.insert(path.as_ref(), copied);
                 }
-                Reply::Done => return Ok(takes_renames(&blocks)),
+                Reply::Done => {
+                    self.sources[root].takes_renames = takes_renames(&blocks);
+                    self.sources[root].max_path = decode_max_path(&blocks);
+                    return Ok(());
+                }
                 _ => return Err(CopyError::Protocol),
             }
         }

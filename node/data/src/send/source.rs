@@ -25,7 +25,7 @@ use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
 use crate::file_system::FileSystem;
 use crate::staging::CopyId;
-use crate::tree::{Entry, Identity, rebase, remove_below, rename_below, stamp_of};
+use crate::tree::{Entry, Identity, MAX_SHORT_PATH, check_length, rebase, remove_below, rename_below, stamp_of};
 use crate::wire::{Command, Kind, Shape};
 use crate::write_events::wait_for_lock;
 
@@ -91,6 +91,8 @@ pub(super) struct Source {
     pub(super) visited: BTreeSet<PathBuf>,
     /// False if the copy spans Btrfs subvolumes, which no rename leaves.
     pub(super) takes_renames: bool,
+    /// The most bytes of a path that the receiver can apply.
+    pub(super) max_path: usize,
     /// The large files whose writes are known by range.
     pub(super) followed: BTreeMap<PathBuf, Followed>,
     pub(super) cloner: Cloner,
@@ -133,6 +135,7 @@ impl Source {
             vanished: BTreeMap::new(),
             visited: BTreeSet::new(),
             takes_renames: false,
+            max_path: MAX_SHORT_PATH,
             followed: BTreeMap::new(),
             deferred: BTreeSet::new(),
             clones: BTreeMap::new(),
@@ -314,6 +317,7 @@ impl Source {
         folder: &Entry,
         hint: Hint,
     ) -> Result<(), CopyError> {
+        check_length(path, self.max_path, &self.path)?;
         let inode = inode_of(folder.identity());
         let is_new = !self.index.has_folder(path);
         if is_new {
@@ -388,6 +392,7 @@ impl Source {
         hint: Hint,
     ) -> Result<(), CopyError> {
         round.progress.advance(0)?;
+        check_length(path, self.max_path, &self.path)?;
         if !self.file_system.has_one_device() && self.devices.insert(entry.metadata.dev()) {
             round.open_files.assume_device(entry.metadata.dev());
         }

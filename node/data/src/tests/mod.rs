@@ -11,6 +11,7 @@ mod file_systems;
 mod foreign;
 mod holds;
 mod limited_hosts;
+mod long_paths;
 mod manifests;
 mod marks;
 pub(crate) mod model;
