@@ -17,6 +17,14 @@ pub(crate) fn find_boundary(path: &Path) -> Option<&Path> {
     path.ancestors().find(|folder| folder.parent().is_some_and(|parent| device(parent) != Some(own)))
 }
 
+/// True if a file system other than the root's is mounted at a folder, or at its parent if the folder is missing. A
+/// mount further up proves nothing, because it may hold the bare mount point of another disk.
+#[must_use]
+pub fn is_at_top_of_mount(folder: &Path) -> bool {
+    let place = if folder.exists() { Some(folder) } else { folder.parent() };
+    place.is_some_and(|place| find_boundary(place) == Some(place))
+}
+
 /// False for a tree of empty folders, as engines and applications create it below a bare mount point.
 fn has_files(root: &Path) -> bool {
     let mut pending = vec![root.to_owned()];

@@ -132,6 +132,42 @@ fn single_node_restores_a_volume_and_a_removed_stack_and_reports_a_bad_target() 
 }
 
 #[test]
+fn empty_disk_gets_backups_under_the_old_key_once_its_path_is_added_again() {
+    if !can_run("empty_disk_gets_backups_under_the_old_key_once_its_path_is_added_again") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    deploy_shop(&site);
+    let key = host.sh("mount -t tmpfs first /mnt; dunlin backup add /mnt/dunlin --name usb");
+    host.sh("dunlin backup now; mount -t tmpfs second /mnt");
+    assert_fails(host, "dunlin backup now", "dunlin backup add PATH");
+    assert_eq!(host.sh("ls /mnt"), "", "the disk may only be unmounted");
+    host.sh("echo another-key-that-is-long-enough-for-a-target >other.key");
+    assert_fails(host, "dunlin backup add /mnt/dunlin --key-file other.key", "dunlin backup rm NAME");
+
+    let said = host.sh("dunlin backup add /mnt/dunlin 2>&1");
+    assert!(said.contains("the target had no backups"), "{said}");
+    assert!(!said.contains(&key), "{said}");
+    host.sh("dunlin backup now usb");
+    host.sh(&format!("DUNLIN_BACKUP_KEY={key} dunlin backup restore /mnt/dunlin --volume shop_data --to old"));
+    assert_eq!(host.sh("cat old/rows"), "one");
+}
+
+#[test]
+fn repeated_add_refuses_the_bare_mount_point_of_an_unmounted_disk() {
+    if !can_run("repeated_add_refuses_the_bare_mount_point_of_an_unmounted_disk") {
+        return;
+    }
+    let site = Site::start(1);
+    let host = &site.hosts[0];
+    host.sh("mount -t tmpfs outer /mnt; mkdir /mnt/usb; mount -t tmpfs disk /mnt/usb");
+    host.sh("dunlin backup add /mnt/usb/dunlin --name usb; umount -l /mnt/usb");
+    assert_fails(host, "dunlin backup add /mnt/usb/dunlin --name usb", "dunlin backup rm NAME");
+    assert_eq!(host.sh("ls /mnt/usb"), "");
+}
+
+#[test]
 fn cluster_neither_restores_nor_expires_nor_counts_the_backups_of_a_rehearsal() {
     if !can_run("cluster_neither_restores_nor_expires_nor_counts_the_backups_of_a_rehearsal") {
         return;

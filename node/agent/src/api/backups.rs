@@ -126,11 +126,13 @@ async fn set_target(
     upload_limit: Option<u64>,
 ) -> Result<AddedBackupTarget, Rejection> {
     let (backups, mut access) = resolve(context, body.location.clone()).await?;
-    let has_key = body.location.key.is_some();
+    let has_key = body.location.key.is_some() || access.name.is_some();
+    // A name only changes the settings. Another key would replace the stored one, which the earlier disk still needs.
+    let allows_new_disk = body.location.target.trim().starts_with('/') && body.location.key.is_none();
     let checked = access.clone();
     let (name, mut target) =
         context.agent.run(move |agent| build_target(agent, &checked, body, upload_limit)).await??;
-    let mut key = backups.prepare(&mut access).await?;
+    let mut key = backups.prepare(&mut access, allows_new_disk).await?;
     target.secrets = context.agent.run(move |agent| access.seal(&agent.keyring)).await??;
     let mut written = context.submit(by, to_request(BackupEdit::SetTarget(name.clone(), target))).await?;
     if key.take_if(|_| has_key).is_some() {

@@ -67,7 +67,10 @@ pub enum HistoryError {
     #[error("the password in {0:?} does not open the history")]
     WrongPassword(PathBuf),
     /// A backup's target has no repository.
-    #[error("the target holds no backups; check its path, and that its disk is mounted")]
+    #[error(
+        "the target holds no backups; check its path, and that its disk is mounted; begin anew on an empty disk with \
+         `dunlin backup add PATH` on its host; if that fails too, run `dunlin backup rm NAME` first"
+    )]
     NoBackups,
     /// A backup's target has another key.
     #[error("the key is wrong; give the one that `dunlin backup add` printed for this target")]

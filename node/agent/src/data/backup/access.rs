@@ -1,5 +1,6 @@
 //! Finds the place and the secrets of a target, and opens it.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use dunlin_api::{BackupLocation, Password};
@@ -10,6 +11,7 @@ use dunlin_core::data::backup::edits::find_target;
 use dunlin_core::data::backup::summary::Catalog;
 use dunlin_core::view::mounts::normalize;
 use dunlin_data::{CopyError, FolderStorage, HistoryError, Permit, Storage, Target};
+use dunlin_drivers::mount_points::is_at_top_of_mount;
 use dunlin_drivers::on_thread;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{BackupTarget, Sealed};
@@ -189,19 +191,26 @@ impl Backups {
     }
 
     /// Checks the key of a target, or prepares an empty one. Returns the key of an empty one.
-    pub(crate) async fn prepare(&self, access: &mut Access) -> Result<Option<Password>, Failure> {
+    ///
+    /// A target of the cluster may be empty only with `allows_new_disk`, and if this node sees a disk mounted there.
+    pub(crate) async fn prepare(
+        &self,
+        access: &mut Access,
+        allows_new_disk: bool,
+    ) -> Result<Option<Password>, Failure> {
         let is_new = access.secrets.key.is_none();
         let is_added = access.name.is_some();
+        let is_local = access.node == Some(self.copier.me);
         let key = access.secrets.key.get_or_insert(Password(dunlin_data::draw_password()?)).clone();
         let meter = self.traffic.open(&access.location, access.node);
         let storage = self.connect(access, Arc::clone(&meter)).await?;
         let label = access.location.clone();
         let permit = Arc::clone(&meter.permit);
         let prepare = move || {
+            let may_be_empty = !is_added || (allows_new_disk && is_local && is_at_top_of_mount(Path::new(&label)));
             match (!is_new).then(|| Target::open(Arc::clone(&storage), &label, &key.0, Arc::default())) {
                 None => {}
-                // A target of the cluster is empty only if its disk is not mounted, or its backups are lost.
-                Some(Err(CopyError::History(HistoryError::NoBackups))) if !is_added => {}
+                Some(Err(CopyError::History(HistoryError::NoBackups))) if may_be_empty => {}
                 Some(opened) => return Ok(opened.map(|_| None)?),
             }
             if key.0.trim().chars().count() < MIN_BACKUP_KEY {
