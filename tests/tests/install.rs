@@ -121,6 +121,8 @@ fn uninstall_removes_everything_that_install_wrote() {
         "usr/local/bin/dunlin",
         "usr/local/lib/systemd/system/dunlin.service",
         "usr/local/lib/systemd/system/dunlin-processes.service",
+        "usr/local/lib/systemd/system/dunlin-shutdown.target",
+        "usr/local/lib/systemd/system/mount.d/dunlin.conf",
         "usr/local/share/bash-completion/completions/dunlin",
         "usr/local/share/man/man1/dunlin-node-drain.1",
         "var/lib/dunlin/keys/cluster",

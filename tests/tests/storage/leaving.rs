@@ -26,6 +26,30 @@ fn start_shop() -> Site {
 }
 
 #[test]
+#[ignore = "takes half a minute"]
+fn disk_and_vpn_outlast_the_agent_at_a_shutdown() {
+    if !can_run_systemd("disk_and_vpn_outlast_the_agent_at_a_shutdown") {
+        return;
+    }
+    let mut site = Site::with_init(1, Init::Systemd);
+    site.form_cluster();
+    let host = &site.hosts[0];
+    let vpn = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=touch /run/link\nExecStop=rm /run/link";
+    host.write("/etc/systemd/system/wg-quick@.service", vpn);
+    // `nofail` takes the same order away: that before `local-fs.target`.
+    let disk = "[Unit]\nDefaultDependencies=no\nConflicts=shutdown.target\n[Mount]\nWhat=disk\nWhere=/mnt\nType=tmpfs";
+    host.write("/etc/systemd/system/mnt.mount", disk);
+    // The pause stands for a handover.
+    let handover = "[Service]\nExecStop=sh -c 'sleep 3; ls /mnt/rows /run/link >/root/seen 2>&1; sync /root/seen'";
+    host.write("/etc/systemd/system/dunlin.service.d/handover.conf", handover);
+    host.sh("systemctl daemon-reload; systemctl start wg-quick@wg0 mnt.mount; touch /mnt/rows");
+    host.shut_down();
+
+    site.boot(0);
+    assert_eq!(site.hosts[0].sh("cat /root/seen"), "/mnt/rows\n/run/link");
+}
+
+#[test]
 fn drain_returns_once_the_service_is_ready_elsewhere_under_its_host_name() {
     if !can_run("drain_returns_once_the_service_is_ready_elsewhere_under_its_host_name") {
         return;

@@ -24,9 +24,23 @@ const MANIFEST: &str = "share/dunlin/manifest";
 const BINARY: &str = "bin/dunlin";
 const OWN_BINARY: &str = "/proc/self/exe";
 
-const UNITS: [(&str, &str); 2] = [
+const UNITS: [(&str, &str); 3] = [
     (AGENT_UNIT, include_str!("../../../../packaging/systemd/dunlin.service")),
     (PROCESSES_UNIT, include_str!("../../../../packaging/systemd/dunlin-processes.service")),
+    ("dunlin-shutdown.target", include_str!("../../../../packaging/systemd/dunlin-shutdown.target")),
+];
+
+/// The drop-in that makes a unit stop after the agent.
+const SHUTDOWN_DROP_IN: &str = include_str!("../../../../packaging/systemd/dunlin-shutdown.conf");
+/// The units that get [`SHUTDOWN_DROP_IN`]: all mounts, and all instances of these VPNs.
+const NEEDED_AT_SHUTDOWN: [&str; 7] = [
+    "mount",
+    "wg-quick@.service",
+    "openvpn@.service",
+    "openvpn-client@.service",
+    "openvpn-server@.service",
+    "tinc@.service",
+    "nebula@.service",
 ];
 
 /// The units, manual pages and completions for a prefix, each with its path below that prefix.
@@ -35,6 +49,8 @@ fn generate(prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     let unit = |(name, text): (&str, &str)| {
         (format!("lib/systemd/system/{name}"), text.replace(&binary(LOCAL), &binary(prefix)).into_bytes())
     };
+    let drop_ins = NEEDED_AT_SHUTDOWN
+        .map(|name| (format!("lib/systemd/system/{name}.d/dunlin.conf"), SHUTDOWN_DROP_IN.as_bytes().to_vec()));
     // Debian's zsh searches `site-functions` only below /usr/local.
     let zsh = if prefix == LOCAL { "site-functions" } else { "vendor-completions" };
     let completions = [
@@ -44,7 +60,7 @@ fn generate(prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     ];
     let pages = manual::pages().map_err(|error| Failure::failed(format!("cannot render the manual: {error}")))?;
     let pages = pages.into_iter().map(|(name, page)| (format!("share/man/man1/{name}"), page));
-    Ok(UNITS.into_iter().map(unit).chain(completions).chain(pages).collect())
+    Ok(UNITS.into_iter().map(unit).chain(drop_ins).chain(completions).chain(pages).collect())
 }
 
 /// Writes the files that a package has besides the binary.
