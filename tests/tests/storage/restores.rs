@@ -59,6 +59,24 @@ fn immutable_file_keeps_no_restored_service_down() {
 }
 
 #[test]
+fn moved_volume_gets_the_selinux_label_that_its_engine_has_given_it() {
+    const LABEL: &str = "system_u:object_r:container_file_t:s0";
+    const FOLDER: &str = "/var/lib/docker/volumes/shop_data/_data";
+    if !can_run("moved_volume_gets_the_selinux_label_that_its_engine_has_given_it") {
+        return;
+    }
+    let site = Site::start(2);
+    let [home, target] = &site.hosts[..] else { unreachable!() };
+    deploy_shop(&site);
+    wait_for_writes(home, "shop_data");
+
+    // Without SELinux, a label is a plain attribute.
+    target.sh(&format!("docker volume create shop_data; chcon {LABEL} {FOLDER}"));
+    home.sh("dunlin volume move shop_data h2");
+    assert_eq!(target.sh(&format!("stat -c %C {FOLDER} {FOLDER}/rows")), format!("{LABEL}\n{LABEL}"));
+}
+
+#[test]
 fn restore_fails_if_a_promotion_overtakes_it() {
     if !can_run("restore_fails_if_a_promotion_overtakes_it") {
         return;

@@ -47,7 +47,6 @@ async fn run_checks(call: ApiCall<RunChecks>) -> Result<Vec<CheckRow>, Rejection
     doctor::add_free_space(&mut checks, &settings.data_dir).await;
     checks.extend(crate::engines::check_limits(&context.drivers).await);
     checks.extend(crate::engines::check_logs(&context.drivers).await);
-    checks.extend(doctor::check_selinux(&context.drivers).await);
     let at = context.at.ip();
     let now = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(at)).await;
     checks.push(addresses::check_address(settings, at, now.ip()));

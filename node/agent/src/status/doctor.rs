@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-pub(crate) use copies::check_selinux;
 use dunlin_api::status::StatusSnapshot;
 use dunlin_api::{CheckRow, Verdict};
 use dunlin_core::query::{self, AllocationRow, NodeRow};

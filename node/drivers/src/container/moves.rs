@@ -89,6 +89,9 @@ impl Arrival {
     ) -> Result<Option<String>, MoveFailure> {
         let Member { root: CopiedRoot { name, staging, .. }, id } = &self.member;
         let destination = volume_folder.unwrap_or_else(|| resolve(&name.0));
+        if let Err(error) = copy.hold_files(|| dunlin_data::inherit_label(staging, &destination)) {
+            tracing::warn!(%name, %error, "cannot give a copy the SELinux label of its place");
+        }
         if staging.parent() == Some(&destination) {
             return copy.hold_files(|| self.install_at_mount_point(&destination, dirs));
         }
