@@ -24,7 +24,7 @@ mod round;
 mod source;
 mod tail;
 mod unseen;
-mod watcher;
+pub(crate) mod watcher;
 mod writers;
 
 use std::collections::BTreeSet;

@@ -205,3 +205,49 @@ fn renamed_project_is_refused_while_its_container_runs() {
     until("the deploy to be accepted", TIMEOUT, || run(host, "/root/store", &["deploy"]));
     assert_eq!(inside(host, "store/db", "cat /data/rows"), "one");
 }
+
+/// Renames a running project, writes a row to its folder, and promotes the copy. Returns the rows of the point that is
+/// set aside.
+fn promote_renamed_folder(hosts: u8) -> String {
+    let site = Site::start(hosts);
+    let home = &site.hosts[0];
+    if hosts == 1 {
+        // A single host keeps a copy of its own only for backups.
+        home.sh("dunlin backup add /mnt/usb");
+    }
+    deploy(home, "shop", "'./data:/data'");
+    inside(home, "shop/db", "echo one >/data/rows");
+    wait_for_writes(home, "/root/shop/data");
+
+    home.sh("mv shop store");
+    until_shown(home, &["volume", "ls"], "diverged");
+    home.sh("echo two >>store/data/rows");
+    // A cluster of two cannot always store the order twice, so the command's code says nothing.
+    let said = run(home, "/root", &["volume", "promote", "/root/shop/data"]).unwrap_or_else(|said| said);
+    assert!(said.contains("is now the home"), "{said}");
+    assert_eq!(inside(home, "shop/db", "cat /data/rows"), "one");
+
+    let point = until("a point that is set aside", 3 * TIMEOUT, || {
+        let history = home.json(&["volume", "history", "/root/shop/data"])?;
+        let found = history["points"].as_array().into_iter().flatten().find(|point| point["kind"] == "set-aside");
+        found.map(|point| point["id"].to_string()).ok_or_else(|| history.to_string())
+    });
+    assert_eq!(home.sh("ls store/data"), "rows", "the renamed folder stays as it is");
+    home.sh(&format!("dunlin volume restore /root/shop/data --point {point} --to lost >&2; cat lost/rows"))
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn promotion_of_a_standby_saves_the_renamed_folder_as_a_point() {
+    if can_run("promotion_of_a_standby_saves_the_renamed_folder_as_a_point") {
+        assert_eq!(promote_renamed_folder(2), "one\ntwo");
+    }
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn promotion_of_the_homes_own_copy_saves_the_renamed_folder_as_a_point() {
+    if can_run("promotion_of_the_homes_own_copy_saves_the_renamed_folder_as_a_point") {
+        assert_eq!(promote_renamed_folder(1), "one\ntwo");
+    }
+}

@@ -22,7 +22,7 @@ const EVENTS: u64 = REPLACED | WRITTEN | libc::FAN_ATTRIB | libc::FAN_ONDIR | li
 const OPENINGS: u64 = libc::FAN_OPEN | libc::FAN_EVENT_ON_CHILD;
 /// The sizes of `fanotify_event_metadata`, of the id of a file system, and of `file_handle` without its bytes.
 const METADATA: usize = 24;
-const FSID: usize = 8;
+pub(crate) const FSID: usize = 8;
 const HANDLE_HEAD: usize = 8;
 const MAX_HANDLE: usize = libc::MAX_HANDLE_SZ as usize;
 /// More than the longest event.
@@ -282,7 +282,7 @@ fn read_fsid(file: &File) -> io::Result<[u8; FSID]> {
 #[repr(C, align(4))]
 struct RawHandle([u8; HANDLE_HEAD + MAX_HANDLE]);
 
-fn read_handle(file: &File) -> io::Result<Handle> {
+pub(crate) fn read_handle(file: &File) -> io::Result<Handle> {
     let mut raw = RawHandle([0; HANDLE_HEAD + MAX_HANDLE]);
     raw.0[..4].copy_from_slice(&(MAX_HANDLE as u32).to_ne_bytes());
     let mut mount: libc::c_int = 0;
@@ -297,7 +297,7 @@ fn read_handle(file: &File) -> io::Result<Handle> {
     Ok([&read_fsid(file)?[..], &raw.0[..HANDLE_HEAD + size]].concat().into())
 }
 
-fn open_handle(mount: &File, handle: &[u8]) -> io::Result<File> {
+pub(crate) fn open_handle(mount: &File, handle: &[u8]) -> io::Result<File> {
     let mut raw = RawHandle([0; HANDLE_HEAD + MAX_HANDLE]);
     raw.0.get_mut(..handle.len()).ok_or(io::ErrorKind::InvalidData)?.copy_from_slice(handle);
     let flags = libc::O_PATH | libc::O_CLOEXEC;

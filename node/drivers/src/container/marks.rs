@@ -7,20 +7,34 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bollard::Docker;
+use dunlin_atomic_file::{AtomicFile, Durability};
 use dunlin_core::contract::MoveFailure;
 use dunlin_data::old_copy::find_note;
-use dunlin_data::{find_mark, write_owed_mark};
+use dunlin_data::{FolderHandle, find_mark, write_owed_mark};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::VolumeName;
 use tokio::fs;
 
 use super::engine::Engine;
 use super::offers::{Offer, judge_copy_error, locate, on_thread};
+use super::running_writers::{Writers, check_writers};
 use crate::Drivers;
 use crate::blocking::blocking;
 
 /// The folder in `DATA/marked` with the marks that unchanged folders have been spared.
 const OWED: &str = "owed";
+/// The folder in `DATA/marked` with a [`FolderHandle`] of each marked host path.
+const HANDLES: &str = "handles";
+
+/// Writes the handle of a folder to a file, unless that has it already. Blocks.
+fn save_handle(folder: &Path, file: &Path) -> std::io::Result<()> {
+    let handle = serde_json::to_vec(&FolderHandle::of(folder)?)?;
+    if std::fs::read(file).is_ok_and(|saved| saved == handle) {
+        return Ok(());
+    }
+    std::fs::create_dir_all(file.with_file_name(""))?;
+    AtomicFile::new(file).private().write(&handle, Durability::New)
+}
 
 impl Drivers {
     /// The data that this node has marked and still has, except for that in `known`, and for old copies with a note.
@@ -51,7 +65,45 @@ impl Drivers {
             if let Err(error) = written {
                 tracing::warn!(%name, %error, "cannot note that data has a mark");
             }
+
+            let folder = PathBuf::from(&name.0);
+            let file = engine.locate_handle(name);
+            if name.is_folder()
+                && let Err(error) = blocking(move || save_handle(&folder, &file)).await
+            {
+                tracing::debug!(%name, %error, "cannot save the handle that finds a renamed folder");
+            }
         }
+    }
+
+    /// The new paths of those of these marked folders that somebody has renamed. It leaves out a folder to which a
+    /// container writes under its new name, because that is data in use.
+    ///
+    /// # Errors
+    /// The engine does not answer.
+    pub async fn find_renamed_data(
+        &self,
+        names: &BTreeSet<VolumeName>,
+    ) -> Result<Vec<(VolumeName, PathBuf)>, MoveFailure> {
+        let engine = &self.shared.engine;
+        let mut found = Vec::new();
+        for name in names {
+            let file = engine.locate_handle(name);
+            let old_path = PathBuf::from(&name.0);
+            let find = move || {
+                let handle: FolderHandle = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+                handle.find_new_path(&old_path)
+            };
+            let Some(path) = on_thread(find).await? else { continue };
+
+            let (docker, _) = engine.connect_for_copy().await?;
+            match check_writers(&docker, &[VolumeName(path.display().to_string())].into(), Writers::All).await {
+                Ok(()) => found.push((name.clone(), path)),
+                Err(MoveFailure::Permanent(why)) => tracing::info!(%name, why, "leaves a renamed folder to its writer"),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -62,6 +114,10 @@ impl Engine {
 
     pub(super) fn locate_owed_mark(&self, name: &VolumeName) -> PathBuf {
         self.dirs.marked().join(OWED).join(self.marker(name).file_name().unwrap_or_default())
+    }
+
+    fn locate_handle(&self, name: &VolumeName) -> PathBuf {
+        self.dirs.marked().join(HANDLES).join(self.marker(name).file_name().unwrap_or_default())
     }
 
     /// Gives data the mark of its last cut, if it has been spared that.
@@ -79,6 +135,7 @@ impl Engine {
     pub(crate) async fn forget_data(&self, name: &VolumeName) {
         self.forget_mark(name).await;
         let _had_none = fs::remove_file(self.locate_owed_mark(name)).await;
+        let _had_none = fs::remove_file(self.locate_handle(name)).await;
     }
 
     /// Refuses data that has had a mark, or lies in such data, if that has none now.

@@ -138,6 +138,9 @@ impl Attempt {
         let Transfer { group, roots, .. } = transfer;
         let is_rebuilt = undoes_deletion && self.copier.pursue(group, Goal::UndoDeletion(self.id)).await?.is_rebuilt;
         self.await_stop(finishing).await?;
+        if let Err(error) = self.copier.save_renamed(group, roots.keys().cloned().collect()).await {
+            tracing::warn!(%group, %error, "cannot save a renamed folder as a point; the folder keeps its writes");
+        }
         let sealed = self.copier.pursue(group, Goal::Promote { id: self.id, since, roots, is_rebuilt }).await?;
         Ok(MoveOutcome::Sealed(if is_rebuilt { None } else { sealed.settled }))
     }

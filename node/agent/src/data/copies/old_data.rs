@@ -1,5 +1,6 @@
 //! Carries out the core's steps with the data whose home this node has ceased to be.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
@@ -7,7 +8,7 @@ use dunlin_core::data::copies::Goal;
 use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
 use dunlin_drivers::{judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ChangedFiles, GroupId, Overrun, Receipt, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, GroupId, Overrun, PointMarks, Receipt, VolumeName};
 
 use super::Copier;
 use super::slots::list_groups_in;
@@ -52,13 +53,42 @@ impl Copier {
         }
     }
 
+    /// The places of old data, to which no container may write. A folder whose path has no data may have been renamed.
+    async fn find_old_data(&self, mut names: BTreeSet<VolumeName>) -> Result<Vec<(VolumeName, PathBuf)>, MoveFailure> {
+        let mut places = self.drivers.find_data(&names, true).await?;
+        names.retain(|name| places.iter().all(|(found, _)| found != name));
+        places.extend(self.drivers.find_renamed_data(&names).await?);
+        places.sort();
+        Ok(places)
+    }
+
+    /// Saves the renamed folders among these as a set-aside point, if this node is their home. A home that promotes its
+    /// own copy gets no record of old data, which would lead to that point.
+    pub(super) async fn save_renamed(
+        &self,
+        group: GroupId,
+        mut names: BTreeSet<VolumeName>,
+    ) -> Result<(), MoveFailure> {
+        let keep_own = move |agent: &mut Agent| {
+            names.retain(|name| agent.node.view().volumes().get(name).is_some_and(|home| home.node == agent.me));
+            names
+        };
+        let own = self.ask(keep_own).await?;
+        let places = self.drivers.find_renamed_data(&own).await?;
+        if places.is_empty() {
+            return Ok(());
+        }
+        let save = move |copy: &GroupCopy| copy.save_data(&places, PointKind::SetAside, PointMarks::new(), None);
+        self.slot(group).await?.run(save).await.map(drop)
+    }
+
     async fn compare(
         &self,
         group: GroupId,
         names: Vec<VolumeName>,
         receipt: Option<Receipt>,
     ) -> Result<Option<Comparison>, MoveFailure> {
-        let places = self.drivers.find_data(&names.iter().cloned().collect(), true).await?;
+        let places = self.find_old_data(names.iter().cloned().collect()).await?;
         let manifest = self.locate_manifest(group);
         let mut journals = Vec::new();
         for (_, place) in &places {
@@ -109,7 +139,7 @@ impl Copier {
             OldDataStep::Discard(names) => self.release(group, names, false).await,
             OldDataStep::Release(names) => self.release(group, names, true).await,
             OldDataStep::Save { roots, kind, last_cut } => {
-                let places = self.drivers.find_data(&roots.keys().cloned().collect(), true).await?;
+                let places = self.find_old_data(roots.keys().cloned().collect()).await?;
                 if places.is_empty() {
                     return Ok(OldDataOutcome::Saved(None));
                 }
