@@ -251,3 +251,39 @@ fn promotion_of_the_homes_own_copy_saves_the_renamed_folder_as_a_point() {
         assert_eq!(promote_renamed_folder(1), "one\ntwo");
     }
 }
+
+#[test]
+#[ignore = "takes a minute"]
+fn volume_that_binds_a_folder_is_copied_moved_and_restored_like_that_folder() {
+    if !can_run("volume_that_binds_a_folder_is_copied_moved_and_restored_like_that_folder") {
+        return;
+    }
+    let site = Site::start(2);
+    let [first, second] = &site.hosts[..] else { unreachable!() };
+    first.sh("mkdir -p /srv/db");
+    let compose = format!(
+        "services:
+  db: {{image: busybox, restart: always, {IDLE}, volumes: ['data:/data']}}
+volumes: {{data: {{driver_opts: {{type: none, o: bind, device: /srv/db}}}}}}"
+    );
+    first.deploy("shop", &compose);
+    inside(first, "shop/db", "echo one >/data/rows");
+    assert_eq!(wait_for_writes(first, "/srv/db"), "h2");
+    let point = first.sh("dunlin volume history /srv/db --save --json | jq -r '.points | max_by(.at_ms).id'");
+    assert!(first.sh("dunlin export shop --to exported >&2; cat exported/compose.yaml").contains("shared: false"));
+
+    first.sh("docker run --detach --name writer --volume shop_data:/data busybox sleep 1000");
+    until_shown(first, &["problems"], "writer");
+    first.sh("docker rm --force writer; dunlin volume move /srv/db h2");
+    inside(second, "shop/db", "echo two >>/data/rows");
+    assert_eq!(second.sh("cat /srv/db/rows"), "one\ntwo");
+    let planned = first.sh("cd shop; dunlin plan 2>&1");
+    assert!(planned.contains("nothing would change"), "{planned}");
+
+    // The engine keeps the replaced folder mounted for as long as any container uses the volume.
+    second.sh("docker run --detach --name reader --volume shop_data:/data:ro busybox sleep 1000");
+    let _may_wait_for_the_service = run(second, "/root", &["volume", "restore", "/srv/db", "--point", &point, "--yes"]);
+    until_shown(second, &["ps", "shop/db"], "still shows a folder that was replaced");
+    second.sh("docker rm --force reader");
+    assert_eq!(inside(second, "shop/db", "cat /data/rows"), "one");
+}

@@ -428,6 +428,7 @@ async fn decide_protection(
     options: &mut DeployOptions,
 ) -> Result<Vec<String>, Rejection> {
     options.protect = decided.redirect_levels(take(&mut options.protect));
+    decided.add_levels_of_bound_folders(stack, &mut options.protect);
     let stack = stack.clone();
     let decided = decided.clone();
     let levels = options.protect.clone();

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::template::is_template;
-use dunlin_core::view::mounts::normalize;
+use dunlin_core::view::mounts::{find_bound_data, normalize};
 use dunlin_gossip::model::{
     ContainerFile, ContainerOption, HostPath, Mount, MountSource, ServiceSpec, Shipment, Volume, VolumeName,
 };
@@ -47,7 +47,10 @@ pub(super) fn declare_unmounted_volumes(project: &mut Project<'_>) {
 }
 
 fn describe_volume(volume: &Volume, name: &str, spec: &ServiceSpec, project: &Project<'_>) -> Mapping {
-    let is_shared = !spec.constraints.iter().any(|constraint| constraint.data() == Some(name));
+    let mut mounts =
+        spec.workload.mounts().iter().filter(|it| matches!(&it.source, MountSource::Volume(it) if it == volume));
+    let has_folder_with_home = mounts.any(|mount| find_bound_data(spec, mount).is_some());
+    let is_shared = !has_folder_with_home && !spec.constraints.iter().any(|constraint| constraint.data() == Some(name));
     let level = project.levels.get(&VolumeName::resolve(name, project.stack));
     let mut declaration = Mapping::default()
         .with("external", volume.external)

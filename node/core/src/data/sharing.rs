@@ -12,14 +12,15 @@ use dunlin_gossip::model::{ServiceKey, ServiceSpec, StackName, VolumeName};
 use crate::contract::VolumeRejection;
 use crate::text::listed;
 use crate::view::View;
-use crate::view::mounts::{is_within, name_source};
+use crate::view::mounts::{is_within, name_tied_source};
 use crate::view::moves::are_nested;
 
 /// The volumes and paths through which a service can write to a root.
 pub(crate) fn list_written(view: &View, key: &ServiceKey, spec: &ServiceSpec, root: &VolumeName) -> Vec<VolumeName> {
     let mut ties = view.ties(key, spec);
     ties.retain(|name| are_nested(name, root));
-    let named = spec.workload.mounts().iter().filter_map(|mount| Some((name_source(mount, &key.stack)?, mount)));
+    let named =
+        spec.workload.mounts().iter().filter_map(|mount| Some((name_tied_source(spec, mount, &key.stack)?, mount)));
     let mounts: Vec<_> = named.filter(|(name, _)| ties.iter().any(|tie| are_nested(name, tie))).collect();
     // No mount names implicit data, or the data of a process.
     if mounts.is_empty() {

@@ -97,6 +97,15 @@ pub(crate) fn record_levels(view: &View, stack: &StackName, levels: &BTreeMap<Vo
     batch
 }
 
+/// Adds to a deploy's batch the protections that folders inherit. Each replaces the write of the file's level alone.
+pub(crate) fn record_inherited(batch: &mut Batch, inherited: &BTreeMap<VolumeName, Protection>) {
+    for (folder, protection) in inherited {
+        let write = write_protection(Some(folder), Some(protection));
+        batch.retain(|(id, _)| *id != write.0);
+        batch.push(write);
+    }
+}
+
 /// The last cut of a copy, as its node has described it.
 #[derive(Clone, Debug)]
 pub struct SurveyedCopy {

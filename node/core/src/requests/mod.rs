@@ -40,6 +40,7 @@ use crate::contract::{
     Ack, AgentRejection, BackupRejection, DeployOptions, NodeRejection, Output, Outputs, Reply, Request, RequestId,
     SealedEdit, StackRejection, TokenRejection, Written,
 };
+use crate::data::deploy::protection::list_inherited;
 use crate::data::moves::orders;
 use crate::data::{originals, updates};
 use crate::engine::Node;
@@ -345,6 +346,7 @@ impl Node {
         others.retain(|name, _| options.keep_others && !services.contains_key(name));
         let last_images = crate::images::last::forget(self.gossip.state(), stack, &services);
         let mut levels = options.protect.clone();
+        let inherited = list_inherited(&self.view, stack, services.values(), &levels);
         let mut dependencies = services.values().flat_map(|service| &service.spec.depends_on);
         let lacks_dependency = options.keep_others && dependencies.any(|first| !services.contains_key(&first.service));
         let (batch, mut warnings) = if others.is_empty() && !lacks_dependency {
@@ -364,6 +366,7 @@ impl Node {
         batch.extend(last_images);
         batch.extend(sizes::resume(self.snapshot(), &batch, self.snapshot().stamp(wall)));
         batch.extend(copies::record_levels(&self.view, stack, &levels));
+        copies::record_inherited(&mut batch, &inherited);
         warnings.extend(updates::record(self.snapshot(), stack, &mut batch, wall));
         first_hosts::forget_outdated(&self.view, &mut batch);
         Ok((batch, warnings))

@@ -22,7 +22,7 @@ use crate::requests::stops;
 use crate::snapshot::Batch;
 use crate::validate::contradictions::find_contradictions;
 use crate::view::View;
-use crate::view::mounts::normalize;
+use crate::view::mounts::{find_bound_path, normalize};
 use crate::{conflicts, validate};
 
 /// A volume or folder to which all replicas of a service write.
@@ -32,6 +32,7 @@ pub(crate) fn find_written_data(key: &ServiceKey, spec: &ServiceSpec) -> Option<
             MountSource::Host(host) => normalize(&host.path) == data.0,
             MountSource::Volume(volume) => {
                 volume.name.as_ref().is_some_and(|name| VolumeName::resolve(name, &key.stack) == *data)
+                    || find_bound_path(mount).is_some_and(|path| normalize(path) == data.0)
             }
             MountSource::Memory { .. } => false,
         });

@@ -6,8 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
-    ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ReplicaKey, ServiceSpec, StackName,
-    Volume, VolumeName, Workload,
+    Constraint, ContainerOption, DataOwner, DockerView, HostPath, Mount, MountSource, Purpose, ReplicaKey, ServiceSpec,
+    StackName, Volume, VolumeName, Workload,
 };
 
 use super::journals::{find_database, list_lone_mounts};
@@ -103,13 +103,50 @@ pub(crate) fn mounts_implicitly(spec: &ServiceSpec, owner: &DataOwner) -> bool {
     }
 }
 
-/// Returns the named volume or the host path that a service of this stack mounts.
+/// Returns the host path that a local volume with these `driver_opts` mounts: its `device`, if it has `o: bind`.
+#[must_use]
+pub fn parse_bound_path<'a>(flags: Option<&String>, device: Option<&'a String>) -> Option<&'a String> {
+    let is_bind = flags?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+    device.filter(|path| is_bind && path.starts_with('/') && !path.contains("{{"))
+}
+
+/// Returns the host path behind a *bound volume*: a named one of the local driver with `o: bind`.
+#[must_use]
+pub fn find_bound_path(mount: &Mount) -> Option<&String> {
+    let MountSource::Volume(Volume { name: Some(_), driver, options, .. }) = &mount.source else { return None };
+    let is_local = driver.as_deref().is_none_or(|driver| driver == "local");
+    parse_bound_path(options.get("o"), options.get("device")).filter(|_| is_local)
+}
+
+/// Returns the host path behind a bound volume, if the service is tied to that folder in place of the volume.
+#[must_use]
+pub fn find_bound_data<'a>(spec: &ServiceSpec, mount: &'a Mount) -> Option<&'a String> {
+    let path = find_bound_path(mount)?;
+    let mut ties = spec.constraints.iter().filter_map(Constraint::data);
+    ties.any(|folder| is_within(&normalize(path), folder)).then_some(path)
+}
+
+/// Returns the named volume or the host path that a service of this stack mounts. A bound volume counts as its path.
 pub(crate) fn name_source(mount: &Mount, stack: &StackName) -> Option<VolumeName> {
+    if let Some(path) = find_bound_path(mount) {
+        return Some(VolumeName(normalize(path)));
+    }
     match &mount.source {
         MountSource::Host(host) => Some(VolumeName(normalize(&host.path))),
         MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, stack)),
         MountSource::Memory { .. } => None,
     }
+}
+
+/// Returns the volume or host path under which a service's ties know a mount. A bound volume counts as its path only if
+/// the service is tied to that folder.
+pub(crate) fn name_tied_source(spec: &ServiceSpec, mount: &Mount, stack: &StackName) -> Option<VolumeName> {
+    if let MountSource::Volume(volume) = &mount.source
+        && find_bound_data(spec, mount).is_none()
+    {
+        return volume.name.as_ref().map(|name| VolumeName::resolve(name, stack));
+    }
+    name_source(mount, stack)
 }
 
 /// Returns an absolute path without `.`, `..`, doubled slashes or a trailing slash. Symbolic links are not followed.

@@ -19,7 +19,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::apply::Change;
 use super::{Table, View};
 use crate::contract::Transfer;
-use crate::view::mounts::{is_engine_socket, is_within, normalize};
+use crate::view::mounts::{find_bound_data, is_engine_socket, is_within, normalize};
 
 /// Where the data of an order is, according to its homes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -217,9 +217,12 @@ impl View {
     /// The host paths that the services of a set mount, each with whether the mount is writable.
     pub(crate) fn host_mounts<'a>(&'a self, set: &'a DataSet) -> impl Iterator<Item = (&'a String, bool)> {
         let services = set.services.iter().filter_map(|key| self.services.get(key));
-        services.flat_map(|current| current.service.spec.workload.mounts()).filter_map(|mount| match &mount.source {
-            MountSource::Host(host) => Some((&host.path, !mount.read_only)),
-            MountSource::Volume(_) | MountSource::Memory { .. } => None,
+        services.map(|current| &current.service.spec).flat_map(|spec| {
+            spec.workload.mounts().iter().filter_map(move |mount| match &mount.source {
+                MountSource::Host(host) => Some((&host.path, !mount.read_only)),
+                MountSource::Volume(_) => Some((find_bound_data(spec, mount)?, !mount.read_only)),
+                MountSource::Memory { .. } => None,
+            })
         })
     }
 

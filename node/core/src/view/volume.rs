@@ -14,7 +14,7 @@ use dunlin_placement::{Homes, Misfit};
 
 use super::apply::Change;
 use super::headers::live_headers;
-use super::mounts::is_within;
+use super::mounts::{find_bound_path, is_within};
 use super::{InForce, View};
 
 /// The volumes that specifications name, in both directions.
@@ -244,10 +244,12 @@ impl View {
 
 /// True if none of a service's mounts lets it write to a volume or folder.
 fn is_only_read(data: &VolumeName, stack: &StackName, spec: &ServiceSpec) -> bool {
+    let is_apart = |path: &String| !is_within(path, &data.0) && !is_within(&data.0, path);
     spec.workload.mounts().iter().filter(|mount| !mount.read_only).all(|mount| match &mount.source {
-        MountSource::Host(host) => !is_within(&host.path, &data.0) && !is_within(&data.0, &host.path),
+        MountSource::Host(host) => is_apart(&host.path),
         MountSource::Volume(volume) => {
             volume.name.as_ref().is_none_or(|name| VolumeName::resolve(name, stack) != *data)
+                && find_bound_path(mount).is_none_or(is_apart)
         }
         MountSource::Memory { .. } => true,
     })

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::text::listed;
 use dunlin_gossip::model::{FaultKind, VolumeName};
 
-use super::calls::call;
+use super::bound_volumes::list_with_folders;
 use super::report::{container_name, label};
 use super::running_writers::can_write;
 use crate::Drivers;
@@ -22,7 +21,7 @@ impl Drivers {
         let mut found = Vec::new();
         if !data.is_empty() {
             let Ok(docker) = engine.client() else { return };
-            let Ok(mut running) = call(docker.list_containers(None::<ListContainersOptions>)).await else { return };
+            let Ok(mut running) = list_with_folders(&docker, None).await else { return };
             let own = engine.own_labels();
             running.retain(|container| label(container, CLUSTER) != own.get(CLUSTER).map(String::as_str));
             for name in data {

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
+use super::bound_volumes::list_with_folders;
 use super::calls::{call, describe_error, status};
 use super::engine::Engine;
 use super::report::{OURS, label};
@@ -176,7 +177,7 @@ impl Engine {
         let Ok(docker) = self.client() else { return false };
         let Ok(ours) = self.list(None).await else { return false };
         let options = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-        let Ok(listed) = call(docker.list_containers(Some(options))).await else { return false };
+        let Ok(listed) = list_with_folders(&docker, Some(options)).await else { return false };
         allocs.iter().all(|alloc| {
             let own = ours.iter().filter(|found| found.alloc == *alloc);
             let own: Vec<_> =
@@ -192,7 +193,7 @@ impl Engine {
     ) -> io::Result<Vec<io::Result<Container>>> {
         let docker = self.client().map_err(|_| io::Error::other("the container engine does not answer"))?;
         let failed = |error| io::Error::other(describe_error(&error));
-        let listed = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(failed)?;
+        let listed = list_with_folders(&docker, None).await.map_err(failed)?;
         let mut groups = Vec::new();
         for id in
             listed.iter().filter(|it| label(it, OURS).is_some() && is_wanted(it)).filter_map(|it| it.id.as_deref())

@@ -3,6 +3,7 @@
 pub(crate) mod adopt;
 pub(crate) mod arrivals;
 pub(crate) mod attach;
+mod bound_volumes;
 pub(crate) mod bridge;
 pub(crate) mod calls;
 pub mod comparison;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
-use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
+use bollard::query_parameters::ListVolumesOptions;
 use dunlin_core::contract::paths::MemoryFolder;
 use dunlin_core::data::deploy::{Container, Finding, Inquiry, Kind, Occasion, Report, SlowFile};
 use dunlin_core::view::mounts::is_within;
@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::arrivals::Arrival;
+use super::bound_volumes::list_with_folders;
 use super::calls::call;
 use super::offers::on_thread;
 use super::volumes::sees_host;
@@ -83,7 +84,7 @@ impl Drivers {
         for image in &inquiry.images {
             image_volumes.extend(engine.find_image_volumes(&docker, image).await.map(|paths| (image.clone(), paths)));
         }
-        Report { findings, containers, image_volumes, renamed, memory }
+        Report { findings, containers, image_volumes, renamed, memory, knows_bound_volumes: true }
     }
 }
 
@@ -195,7 +196,7 @@ fn inspect_volume(listed: &[Volume], engine: &str, name: &VolumeName, watch: boo
 }
 
 async fn running(docker: &Docker) -> Vec<ContainerSummary> {
-    call(docker.list_containers(None::<ListContainersOptions>)).await.unwrap_or_default()
+    list_with_folders(docker, None).await.unwrap_or_default()
 }
 
 /// A container that dunlin did not start, if it belongs to the Compose project or writes to one of the names.

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use bollard::Docker;
 use bollard::models::ContainerSummary;
-use bollard::query_parameters::{InspectContainerOptions, ListContainersOptions};
+use bollard::query_parameters::InspectContainerOptions;
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::view::mounts::is_within;
 use dunlin_gossip::model::{AllocId, VolumeName};
 
+use super::bound_volumes::list_with_folders;
 use super::calls::{call, status};
 use super::offers::{engine_failure, permanent};
 use super::report::{OURS, container_name, label, writes};
@@ -51,7 +52,7 @@ pub(super) async fn check_writers(
     names: &BTreeSet<VolumeName>,
     which: Writers<'_>,
 ) -> Result<(), MoveFailure> {
-    let running = call(docker.list_containers(None::<ListContainersOptions>)).await.map_err(engine_failure)?;
+    let running = list_with_folders(docker, None).await.map_err(engine_failure)?;
     for container in running.iter().filter(|it| which.includes(it)) {
         if let Some(name) = names.iter().find(|name| can_write(container, name))
             && is_running(docker, container).await?

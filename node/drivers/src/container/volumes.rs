@@ -18,6 +18,7 @@ use dunlin_gossip::model::{
 };
 
 use super::arrivals::Arrival;
+use super::bound_volumes::{has_stale_mount, with_host_paths};
 use super::calls::{call, describe_error, status};
 use super::engine::{Engine, with_default_tag};
 use super::implicit::is_made_by_holder;
@@ -297,8 +298,9 @@ impl Engine {
             self.check_mark(docker, name).await.map_err(StartFailure::Other)?;
             self.await_arrival(docker, name).await.map_err(StartFailure::Other)?;
         }
-        if spec.workload.mounts().iter().any(|mount| matches!(mount.source, MountSource::Host(_))) {
-            let spec = spec.clone();
+        let on_host = with_host_paths(spec);
+        if on_host.workload.mounts().iter().any(|mount| matches!(mount.source, MountSource::Host(_))) {
+            let spec = on_host;
             let checked = blocking(move || match find_bare(&spec.mount_points) {
                 Some(path) => Err(std::io::Error::other(format!("its host has not mounted {path}; mount it there"))),
                 None => check_old_copies(&spec),
@@ -360,6 +362,15 @@ impl Engine {
             Ok(found) => {
                 if let Some(starts) = self.new_volumes.lock().get_mut(&name.0) {
                     starts.insert(spec.alloc);
+                }
+                let inspected = found.clone();
+                if found.options.contains_key("device")
+                    && blocking(move || Ok(has_stale_mount(&inspected))).await.unwrap_or(false)
+                {
+                    return Some(format!(
+                        "volume {name} still shows a folder that was replaced; stop the containers in \
+                         `docker ps --filter volume={name}` on its host"
+                    ));
                 }
                 (!volume.external && differs(&found, volume)).then(|| {
                     let remove = match spec.data.contains(&name) {

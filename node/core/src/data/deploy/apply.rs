@@ -10,7 +10,7 @@ use dunlin_gossip::model::{
     Workload,
 };
 
-use super::paths::Treatment;
+use super::paths::{Treatment, bound};
 use crate::revisions::renew_dependents;
 use crate::view::mounts::{binds, normalize};
 
@@ -20,10 +20,12 @@ pub(super) fn apply(
     treatments: &BTreeMap<String, Treatment>,
     facts: &BTreeMap<String, HostPathFacts>,
     cache_files: &BTreeSet<String>,
+    bound_data: &BTreeSet<String>,
 ) -> BTreeMap<ServiceName, Service> {
     let mut services = services.clone();
     for service in services.values_mut() {
         apply_to(service, treatments, cache_files);
+        bound::tie_to_folders(service, bound_data, treatments);
         let own: Vec<_> = binds(&service.spec).filter_map(|(path, ..)| facts.get_key_value(&path)).collect();
         service.spec.host_paths.extend(own.into_iter().map(|(path, facts)| (path.clone(), facts.clone())));
         service.spec.host_paths.retain(|_, facts| *facts != HostPathFacts::default());

@@ -17,6 +17,7 @@ use super::facts::{Cluster, Survey};
 use super::holders::holders;
 use super::last_deploy::LastDeploy;
 use super::layout::Stack;
+use super::paths::bound::list_bound;
 use super::{Deploy, Note, Obstacle};
 use crate::access::folders::find_written_path;
 use crate::contract::paths::{Finding, Kind};
@@ -340,11 +341,17 @@ impl<'a> Continuity<'a> {
         let layout = self.next_stack().layout_of(name);
         for volume in running.spec.data(stack) {
             let is_shipped = service.spec.workload.shipments().iter().any(|shipment| shipment.source == volume.0);
-            let mount = layout.0.iter().find(|(_, source)| source.name.as_ref() == Some(&volume.0));
+            // The layout knows a bound volume by its folder, whose home may replace that of the volume.
+            let bound = list_bound(running).find(|bound| VolumeName::resolve(bound.name, stack) == volume);
+            let folder = bound.map(|bound| bound.folder);
+            let known_as = folder.as_ref().unwrap_or(&volume.0);
+            let mount = layout.0.iter().find(|(_, source)| source.name.as_ref() == Some(known_as));
             let has_home = self.cluster.homes.get(&volume).is_some_and(|home| !home.vacant);
             let Some((target, _)) = mount.filter(|_| has_home && !is_shipped) else { continue };
             let is_direct = mount_at(&service.spec, target).is_some();
-            let is_tied = service.mode.is_global() || service.spec.data(stack).any(|other| other == volume);
+            let holds_it =
+                |other: VolumeName| other == volume || folder.as_ref().is_some_and(|it| is_within(it, &other.0));
+            let is_tied = service.mode.is_global() || service.spec.data(stack).any(holds_it);
             let node = self.node_of(&volume);
             if is_direct && !is_tied && !self.deploy.is_switched(&volume.0) {
                 verdict.obstacles.push(Obstacle::Replaces {

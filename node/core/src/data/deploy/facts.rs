@@ -176,6 +176,10 @@ pub struct Report {
     /// answers, so its folders count as data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub memory: BTreeMap<String, Option<MemoryFolder>>,
+    /// True if the node knows that a container writes to the folder behind a volume with `o: bind`. Version 0.5.0 does
+    /// not, and would copy such a folder as if no container wrote to it.
+    #[serde(default)]
+    pub knows_bound_volumes: bool,
 }
 
 /// A writable mount of a running container, whose source has been renamed since the container started.

@@ -157,7 +157,7 @@ impl Deploy {
         let paths = rules.open_paths().into_iter().map(VolumeName);
         let continuity = Continuity { deploy: self, cluster, survey: &survey };
         let names: BTreeSet<VolumeName> =
-            paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect_set();
+            paths.chain(continuity.open_paths()).chain(self.homeless_volumes(&self.services, cluster)).collect_set();
         let has_containers = self.services.values().any(|service| matches!(service.spec.workload, Workload::Docker(_)));
         let is_new = cluster.in_force.is_empty() && has_containers;
         let written_before = list_written(cluster.in_force.values().map(|service| &**service));
@@ -202,7 +202,7 @@ impl Deploy {
                 found.insert(VolumeName(path.clone()), *home);
             }
         }
-        for volume in self.homeless_volumes(cluster) {
+        for volume in self.homeless_volumes(&services, cluster) {
             match holders::sole_holder(&volume, cluster, survey) {
                 Ok(holder) => {
                     found.insert(volume, holder);
@@ -229,7 +229,8 @@ impl Deploy {
             let treatments = Rules::new(self, cluster, survey).treat_all()?;
             let facts = Rules::new(self, cluster, survey).list_facts(&treatments);
             let cache_files = Rules::new(self, cluster, survey).list_cache_files();
-            let services = apply::apply(&self.services, &treatments, &facts, &cache_files);
+            let bound_data = Rules::new(self, cluster, survey).list_bound_data(&treatments);
+            let services = apply::apply(&self.services, &treatments, &facts, &cache_files, &bound_data);
             let oversized = services.values().filter(|service| codec::encode(&service.spec).len() > MAX_SPEC);
             let largest = oversized.filter_map(|service| {
                 // Portable paths give way first, because the deploy can do without them.
@@ -250,8 +251,8 @@ impl Deploy {
     }
 
     /// The named volumes that tie a service to a node, may have data, and have no home yet.
-    fn homeless_volumes(&self, cluster: &Cluster) -> BTreeSet<VolumeName> {
-        let tied = self.services.values().filter(|service| !service.mode.is_global());
+    fn homeless_volumes(&self, services: &BTreeMap<ServiceName, Service>, cluster: &Cluster) -> BTreeSet<VolumeName> {
+        let tied = services.values().filter(|service| !service.mode.is_global());
         let names = tied.flat_map(|Service { spec, .. }| {
             spec.constraints.iter().filter_map(Constraint::data).filter(|name| !is_memory_volume(spec, name))
         });

@@ -9,7 +9,7 @@ use dunlin_gossip::model::{Service, ServiceName, ServiceSpec, StackName, VolumeN
 use super::{Cluster, Note};
 use crate::data::sharing::name_stacks;
 use crate::view::View;
-use crate::view::mounts::name_source;
+use crate::view::mounts::name_tied_source;
 use crate::view::moves::are_nested;
 
 /// A volume or folder that other stacks use too, in whole or in part.
@@ -25,7 +25,7 @@ pub struct SharedData {
 fn list_data<'a>(stack: &'a StackName, spec: &'a ServiceSpec) -> impl Iterator<Item = (VolumeName, bool)> + 'a {
     spec.data(stack).flat_map(move |data| {
         let mounts = spec.workload.mounts().iter();
-        let named = mounts.filter_map(|mount| Some((name_source(mount, stack)?, !mount.read_only)));
+        let named = mounts.filter_map(|mount| Some((name_tied_source(spec, mount, stack)?, !mount.read_only)));
         let mut used: Vec<_> = named.filter(|(name, _)| are_nested(name, &data)).collect();
         // No mount names the data of a process.
         if used.is_empty() {

@@ -1,5 +1,6 @@
 //! Decides how to treat each mounted host path. `docs/src/design/storage.md` shows the rules as a table.
 
+pub(super) mod bound;
 mod existing;
 pub(super) mod memory;
 pub(super) mod portable;
@@ -80,14 +81,16 @@ impl<'a> Rules<'a> {
     pub(super) fn new(deploy: &'a Deploy, cluster: &'a Cluster, survey: &'a Survey) -> Self {
         let mut usage: BTreeMap<String, Usage> = BTreeMap::new();
         for service in deploy.services.values() {
-            for (path, _, mount) in binds(&service.spec) {
+            let paths = binds(&service.spec).map(|(path, _, mount)| (path, mount, !mount.read_only));
+            let bound = bound::list_bound(service).map(|bound| (bound.folder, bound.mount, !bound.is_read_only));
+            for (path, mount, is_writable) in paths.chain(bound) {
                 let usage = usage.entry(path).or_default();
-                usage.is_written |= !mount.read_only;
-                usage.is_state |= !mount.read_only && !service.mode.is_global();
+                usage.is_written |= is_writable;
+                usage.is_state |= is_writable && !service.mode.is_global();
                 usage.has_replicas |= service.mode.count().is_some_and(|count| count > 1);
                 usage.has_single_writer |=
-                    !mount.read_only && is_single(service) && !is_cache(&service.spec.caches, &mount.target);
-                usage.has_replicated_writer |= !mount.read_only && !is_single(service) && !service.mode.is_global();
+                    is_writable && is_single(service) && !is_cache(&service.spec.caches, &mount.target);
+                usage.has_replicated_writer |= is_writable && !is_single(service) && !service.mode.is_global();
                 usage.is_pinned |= is_pinned(service);
                 usage.is_constrained |= service.spec.constraints.iter().any(|constraint| constraint.data().is_none());
             }
@@ -120,7 +123,7 @@ impl<'a> Rules<'a> {
             (is_on_nodes && self.is_content(path, usage, local))
                 || (self.in_folder_with_home(path).is_none() && self.as_before(path).is_none())
         };
-        self.usage.keys().filter(|path| is_open(path)).cloned().collect()
+        self.usage.keys().filter(|path| is_open(path) || self.is_newly_bound(path)).cloned().collect()
     }
 
     /// Decides the treatment of every path. A folder is decided before the paths inside it, because those paths share
@@ -155,6 +158,9 @@ impl<'a> Rules<'a> {
         }
         if let Some(unchanged) = self.in_folder_with_home(path) {
             return Ok(unchanged);
+        }
+        if let Some(bound) = self.treat_bound(path)? {
+            return Ok(bound);
         }
         if let Some(memory) = self.treat_memory(path)? {
             return Ok(memory);

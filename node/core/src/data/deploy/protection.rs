@@ -17,7 +17,7 @@ use crate::text::{listed, node_name};
 use crate::view::View;
 use crate::view::headers::live_headers;
 use crate::view::implicit::is_superseded;
-use crate::view::mounts::{binds, is_within};
+use crate::view::mounts::{binds, find_bound_data, is_within, normalize};
 
 /// Folders with devices, sockets and the kernel's files.
 pub(crate) const NO_DATA: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
@@ -71,13 +71,52 @@ pub(crate) fn list_homeless(view: &View, stack: &StackName) -> BTreeSet<String> 
 pub(crate) fn list_homeless_of(stack: &StackName, services: &[&Service]) -> BTreeSet<String> {
     let services = || services.iter().copied();
     let MountedData { homed, memory, mut homeless } = MountedData::of(stack, services());
-    for mount in services().flat_map(|service| service.spec.workload.mounts()).filter(|mount| !mount.read_only) {
+    let mounts = services().flat_map(|Service { spec, .. }| {
+        spec.workload.mounts().iter().filter(move |mount| !mount.read_only && find_bound_data(spec, mount).is_none())
+    });
+    for mount in mounts {
         if let MountSource::Volume(Volume { name: Some(name), .. }) = &mount.source {
             let name = VolumeName::resolve(name, stack);
             homeless.extend((!homed.contains(&name) && !memory.contains(&name)).then_some(name.0));
         }
     }
     homeless
+}
+
+/// The protections that folders inherit from the volumes that bind them, when a deploy ties the first service to them.
+/// A folder keeps a protection of its own, and the file's `levels` override the inherited level.
+pub(crate) fn list_inherited<'a>(
+    view: &View,
+    stack: &StackName,
+    services: impl Iterator<Item = &'a Service>,
+    levels: &Levels,
+) -> BTreeMap<VolumeName, Protection> {
+    let protections = &view.copies.protections;
+    let mut inherited = BTreeMap::new();
+    for Service { spec, .. } in services {
+        for mount in spec.workload.mounts() {
+            let MountSource::Volume(Volume { name: Some(name), .. }) = &mount.source else { continue };
+            let Some(path) = find_bound_data(spec, mount) else { continue };
+            let volume = VolumeName::resolve(name, stack);
+            let Some(stored) = protections.get(&Some(volume.clone())) else { continue };
+
+            let folder = VolumeName(normalize(path));
+            let was_tied =
+                view.services().iter().any(|(key, it)| it.service.spec.data(&key.stack).any(|tie| tie == folder));
+            if was_tied || !folder.is_valid() || protections.contains_key(&Some(folder.clone())) {
+                continue;
+            }
+
+            // The deploy removes a level that the stack's file no longer states.
+            let is_kept = stored.stack.as_ref() != Some(stack) || levels.contains_key(&volume);
+            if let Some(level) = levels.get(&folder) {
+                inherited.insert(folder, Protection::stated_by(stack, *level, Some(stored)));
+            } else if is_kept {
+                inherited.insert(folder, stored.clone());
+            }
+        }
+    }
+    inherited
 }
 
 /// True if the cluster has another machine. Nodes on loopback addresses share this node's disk.
@@ -153,6 +192,20 @@ impl Decided {
         levels.into_iter().map(|(name, level)| (redirect(name), level)).collect_map()
     }
 
+    /// Gives the folder behind each bound volume the level of that volume, unless the folder has its own.
+    pub fn add_levels_of_bound_folders(&self, stack: &StackName, levels: &mut Levels) {
+        for Service { spec, .. } in self.services.values() {
+            for mount in spec.workload.mounts() {
+                if let MountSource::Volume(Volume { name: Some(name), .. }) = &mount.source
+                    && let Some(level) = levels.get(&VolumeName::resolve(name, stack)).copied()
+                    && let Some(folder) = find_bound_data(spec, mount)
+                {
+                    levels.entry(VolumeName(normalize(folder))).or_insert(level);
+                }
+            }
+        }
+    }
+
     /// The notes on what this deploy changes about second copies. `view` is the cluster before the deploy.
     #[must_use]
     pub fn describe_protection(&self, view: &View, stack: &StackName, levels: &Levels) -> Vec<String> {
@@ -161,7 +214,8 @@ impl Decided {
         let protections = &view.copies.protections;
         let is_standby = |protection: &&Protection| protection.level != ProtectionLevel::Off;
         let default = protections.get(&None).filter(is_standby).filter(|_| has_other_host(view));
-        let recorded = |name: &VolumeName| protections.get(&Some(name.clone()));
+        let inherited = list_inherited(view, stack, self.services.values(), levels);
+        let recorded = |name: &VolumeName| protections.get(&Some(name.clone())).or_else(|| inherited.get(name));
         // The deploy removes the levels that the stack's file no longer states.
         let own_level = |name: &VolumeName| {
             let kept = recorded(name).filter(|protection| protection.stack.as_ref() != Some(stack));

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{
 use super::*;
 use crate::view::mounts::{self, is_within};
 
+mod bound;
 mod continuity;
 mod existing;
 mod memory;

@@ -7,6 +7,7 @@ mod agents;
 mod autoscale;
 mod backup_expiry;
 mod backups;
+mod bound_volumes;
 mod cluster;
 mod conflicts;
 mod copy_reports;
