@@ -9,6 +9,7 @@ mod folders;
 mod leaving;
 mod move_in;
 mod moves;
+mod old_copies;
 mod old_images;
 mod one_offs;
 mod originals;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use dunlin_core::view::service_key;
-use dunlin_data::old_copy::find_last_change;
+use dunlin_data::old_copy::{find_kept, find_last_change};
 use dunlin_drivers::removal::{list_engine_data, remove_volume};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Fate, Home, MountSource, OldData, Service, VolumeName};
@@ -51,7 +51,8 @@ impl Inventory {
             homes.entry(name.clone()).or_default().push((home.as_ref().map(|home| home.since), record.hlc()));
             if let Some(home) = home {
                 unique.extend((home.node == me).then(|| name.0.clone()));
-                inventory.names.extend((!name.is_folder()).then_some(name.0));
+                let is_here = !name.is_folder() || find_kept(Path::new(&name.0)).is_some();
+                inventory.names.extend(is_here.then_some(name.0));
             }
         }
 
@@ -104,6 +105,8 @@ pub struct KeptItem {
     pub is_old_copy: bool,
     /// True for a volume that Docker Compose has created.
     pub is_from_compose: bool,
+    /// The present path of a folder whose old copy has left its place.
+    pub renamed_to: Option<PathBuf>,
 }
 
 /// The cluster's data that a host still has outside its data directory.
@@ -132,7 +135,9 @@ pub fn list(data: &Path) -> Result<KeptData, UninstallError> {
 
     let mut kept = KeptData { is_incomplete: inventory.is_unknown, ..KeptData::default() };
     for name in inventory.names.iter().cloned().map(VolumeName) {
+        let renamed_to = name.is_folder().then(|| find_kept(Path::new(&name.0))).flatten().filter(|it| it.exists());
         let place = match &engine {
+            _ if renamed_to.is_some() => Some(Path::new(&name.0)),
             // An agent without root may be unable to look.
             _ if name.is_folder() => Some(Path::new(&name.0)).filter(|path| !matches!(path.try_exists(), Ok(false))),
             Some(engine) => engine.volumes.get(&name.0).map(PathBuf::as_path),
@@ -143,7 +148,8 @@ pub fn list(data: &Path) -> Result<KeptData, UninstallError> {
         };
         if let Some(place) = place {
             let is_from_compose = engine.as_ref().is_some_and(|engine| engine.from_compose.contains(&name.0));
-            kept.items.push(KeptItem { is_old_copy: inventory.is_old_copy(&name, place), name, is_from_compose });
+            let is_old_copy = inventory.is_old_copy(&name, place);
+            kept.items.push(KeptItem { name, is_old_copy, is_from_compose, renamed_to });
         }
     }
     kept.copies = engine.and_then(|engine| engine.copies);

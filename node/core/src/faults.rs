@@ -23,6 +23,7 @@ const fn delay(kind: FaultKind) -> Duration {
         FaultKind::DUPLICATE_NODE | FaultKind::LOGIN_REJECTED | FaultKind::NETWORK_OUTDATED => Duration::ZERO,
         FaultKind::ZONE_UNSERVED | FaultKind::ZONE_HOOK_FAILED | FaultKind::SUBNET_BLOCKED => Duration::ZERO,
         FaultKind::FOREIGN_WRITER | FaultKind::RECORD_MISSING | FaultKind::RECORD_STALE => Duration::ZERO,
+        FaultKind::OLD_COPY_WRITTEN => Duration::ZERO,
         FaultKind::CONTAINER_STAYS
         | FaultKind::CONTAINER_CUT_OFF
         | FaultKind::CLEANUP_FAILED

@@ -165,7 +165,8 @@ pub struct LoggedCut {
     /// Its roots.
     pub roots: MovedData,
     block_size: u64,
-    logged_at: SystemTime,
+    /// When this host last added to the manifest.
+    pub logged_at: SystemTime,
     /// True if this host went down while its writes were reaching the receiver.
     had_live_tail: bool,
     digests: Vec<Digests>,

@@ -1,20 +1,30 @@
-//! A user's folder or file whose data has moved to another host. It stays in its place, with a note that says so.
+//! A user's folder or file whose data has moved to another host. It stays on its host, with a note that says so.
+//!
+//! It leaves its place for a [`Link`], unless it is a mount point or has files of a project. The functions here take
+//! the place in both cases.
 //!
 //! Only the data that returns replaces it, and only if the history has had it and nobody has changed it since.
+
+mod link;
+mod project;
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dunlin_gossip::model::GroupId;
+use dunlin_atomic_file::ignore_missing;
+use dunlin_gossip::model::{ChangedFiles, GroupId};
 use rustix::fs::XattrFlags;
 
+pub use self::link::{Link, find_kept, reopen, resolve};
 use crate::error::{AtPath as _, CopyError};
+use crate::find_mark;
+use crate::mount_point::is_mount_point;
 use crate::staging::{DATA, is_occupied};
 use crate::tree::{Entry, changed_at, has_vanished, walk};
 
-/// The name of the note in a folder. The note of a file lies beside it, and ends with this name.
+/// The name of the note in a folder. The note of a file or a link lies beside it, and ends with this name.
 pub const NOTE: &str = "DUNLIN-MOVED.txt";
 /// The attribute of a note that describes the state which the history has had. Containers cannot write it.
 const SAVED: &str = "trusted.dunlin.saved";
@@ -23,22 +33,116 @@ const SAVED: &str = "trusted.dunlin.saved";
 const MAX_COMPARED: u64 = 32 << 20;
 const ENTRY_COST: u64 = 4_096;
 
-fn locate_note(place: &Path) -> PathBuf {
-    if place.is_dir() { place.join(NOTE) } else { place.with_added_extension(NOTE) }
+/// The facts with which a folder or file becomes an old copy.
+#[derive(Clone, Copy, Debug)]
+pub struct Retirement<'a> {
+    /// The agent's folder for old copies.
+    pub folder: &'a Path,
+    /// The time after which the new home has got no write. None if the old copy gets compared with its last cut.
+    pub last_cut_at: Option<SystemTime>,
+    /// True while the old copy has yet to become a point. A single file stays until then, because a rename would
+    /// change the time that tells of its lost writes.
+    pub awaits_point: bool,
 }
 
-/// The note of a folder or file that exists, or of a folder around it.
+fn locate_note_beside(place: &Path) -> PathBuf {
+    place.with_added_extension(NOTE)
+}
+
+fn locate_note(place: &Path) -> PathBuf {
+    if place.is_dir() { place.join(NOTE) } else { locate_note_beside(place) }
+}
+
+/// The note of exactly this place. It stays beside a folder that has replaced a link.
+fn find_own_note(place: &Path) -> Option<(PathBuf, SystemTime)> {
+    let mut notes = [locate_note(place), locate_note_beside(place)].into_iter();
+    notes.find_map(|note| fs::symlink_metadata(&note).and_then(|found| found.modified()).ok().map(|at| (note, at)))
+}
+
+/// The note of a folder or file, or of a folder around it.
 #[must_use]
 pub fn find_note(place: &Path) -> Option<PathBuf> {
-    fs::canonicalize(place).ok()?.ancestors().map(locate_note).find(|note| note.is_file())
+    match fs::canonicalize(place) {
+        Ok(place) => place.ancestors().map(locate_note).find(|note| note.is_file()),
+        Err(_) => Link::find(place).map(|link| locate_note_beside(&link.place)),
+    }
 }
 
-/// Gives a folder or file its note, unless it has one or is gone.
+/// Makes a folder or file an old copy, unless it is gone. `describe` gives the note's text, and gets the new path of an
+/// old copy that has left its place. It is safe to repeat the call.
+///
+/// # Errors
+/// The note cannot be written.
+pub fn retire(
+    place: &Path,
+    retirement: Retirement<'_>,
+    describe: impl Fn(Option<&Path>) -> String,
+) -> Result<(), CopyError> {
+    let noted_at = find_own_note(place).map(|(_, at)| at);
+    let mut old_since = noted_at.or(retirement.last_cut_at);
+    if let Ok(found) = fs::metadata(place) {
+        let is_due = if found.is_dir() {
+            noted_at.is_none()
+        } else {
+            // The agent itself changes the attributes of a single file, so only later content counts against a cut.
+            let modified = found.modified().at(place)?;
+            old_since = noted_at.or_else(|| retirement.last_cut_at.filter(|at| modified > *at));
+            // A rename would hide an edit that has left the time of the content alone.
+            !retirement.awaits_point && (noted_at.is_none_or(|at| modified > at) || !has_edits(place)?)
+        };
+        match is_due.then(|| close_if_plain(place, retirement.folder)) {
+            Some(Ok(true)) => {
+                return replace_note(place, &describe(find_kept(place).as_deref()), old_since);
+            }
+            Some(Err(error)) => tracing::warn!(?place, %error, "an old copy stays in its place, and is watched"),
+            Some(Ok(false)) | None => {}
+        }
+    }
+
+    let kept = find_kept(place);
+    let exists = kept.is_some() || place.try_exists().at(place)?;
+    if !exists || find_own_note(place).is_some() {
+        return Ok(());
+    }
+    write_note(place, &describe(kept.as_deref()))?;
+    let note = locate_note(place);
+    old_since.map_or(Ok(()), |at| File::open(&note).and_then(|note| note.set_modified(at))).at(&note)
+}
+
+/// Gives a link a new note in one step, because the time of a note tells which writes are later.
+fn replace_note(place: &Path, text: &str, time: Option<SystemTime>) -> Result<(), CopyError> {
+    let note = locate_note_beside(place);
+    let new = place.with_added_extension(format!("new.{NOTE}"));
+    let replace = || {
+        ignore_missing(fs::remove_file(&new))?;
+        let mut file = File::create_new(&new)?;
+        file.write_all(text.as_bytes())?;
+        time.map_or(Ok(()), |time| file.set_modified(time))?;
+        file.sync_all()?;
+        fs::rename(&new, &note)
+    };
+    replace().at(&note)
+}
+
+/// Replaces a folder or file with a link. Returns false if it has to stay.
+fn close_if_plain(place: &Path, folder: &Path) -> Result<bool, CopyError> {
+    // An empty folder without a mark may be the mount point of a disk that is late.
+    let may_be_bare = place.is_dir() && !is_occupied(place)? && find_mark(place).is_none();
+    if may_be_bare || link::was_taken_back(place, folder)? {
+        return Ok(false);
+    }
+    if is_mount_point(place) || project::has_project(place).at(place)? || !project::hide_from_git(place).at(place)? {
+        return Ok(false);
+    }
+    link::close(place, folder).map(|()| true)
+}
+
+/// Gives a folder, a file or a link its note, unless it has one or is gone.
 ///
 /// # Errors
 /// The note cannot be written.
 pub fn write_note(place: &Path, text: &str) -> Result<(), CopyError> {
-    let before = match fs::metadata(place) {
+    let before = match fs::symlink_metadata(place) {
         Err(error) if has_vanished(&error) => return Ok(()),
         found => found.at(place)?,
     };
@@ -60,8 +164,27 @@ pub fn write_note(place: &Path, text: &str) -> Result<(), CopyError> {
 /// # Errors
 /// The note cannot be removed.
 pub fn remove_note(place: &Path) -> Result<(), CopyError> {
-    let note = locate_note(place);
-    if note.is_file() { fs::remove_file(&note).at(&note) } else { Ok(()) }
+    for note in [locate_note(place), locate_note_beside(place)] {
+        if note.is_file() {
+            fs::remove_file(&note).at(&note)?;
+        }
+    }
+    Ok(())
+}
+
+/// Visits the entries of a place, wherever they lie, except for its note. `visit` also gets the time of their last
+/// change. The mark of a folder and the rename of a root do not count.
+fn walk_changes(place: &Path, mut visit: impl FnMut(&Path, &Entry, SystemTime)) -> Result<(), CopyError> {
+    let kept = find_kept(place);
+    let root = kept.as_deref().unwrap_or(place);
+    walk(&Entry::open_root(root).at(root)?, root, |path, entry| {
+        if path.as_os_str().is_empty() && (entry.metadata.is_dir() || kept.is_some()) {
+            visit(path, entry, changed_at(entry).min(entry.metadata.modified().at(root)?));
+        } else if path != NOTE {
+            visit(path, entry, changed_at(entry));
+        }
+        Ok(())
+    })
 }
 
 /// The time of the last change of a tree, apart from its note and its mark.
@@ -70,22 +193,42 @@ pub fn remove_note(place: &Path) -> Result<(), CopyError> {
 /// It cannot be read.
 pub fn find_last_change(place: &Path) -> Result<SystemTime, CopyError> {
     let mut last = UNIX_EPOCH;
-    walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
-        if path.as_os_str().is_empty() && entry.metadata.is_dir() {
-            last = changed_at(entry).min(entry.metadata.modified().at(place)?);
-        } else if path != NOTE {
-            last = last.max(changed_at(entry));
-        }
-        Ok(())
-    })?;
+    walk_changes(place, |_, _, changed| last = last.max(changed))?;
     Ok(last)
+}
+
+/// The note of an old copy, and the files that have changed in that copy since the note's time. None if there are none.
+/// The Compose files and the hidden entries of a project do not count, because its user goes on working with them.
+#[must_use]
+pub fn find_writes(place: &Path) -> Option<(PathBuf, ChangedFiles)> {
+    let (note, noted_at) = find_own_note(place)?;
+    let kept = find_kept(place);
+    let root = kept.as_deref().unwrap_or(place);
+
+    let mut writes = ChangedFiles::default();
+    let walked = walk_changes(place, |path, entry, changed| {
+        // The entries of a folder speak for it, unless it has been renamed in with its old files.
+        let is_parent = entry.metadata.is_dir() && entry.metadata.modified().is_ok_and(|it| it >= changed);
+        if changed <= noted_at || is_parent {
+            return;
+        }
+        let is_hidden = path.as_os_str().as_encoded_bytes().starts_with(b".");
+        if kept.is_some() || !(is_hidden || project::is_compose_file(path, entry)) {
+            writes.add(root.join(path).to_string_lossy().trim_end_matches('/'));
+        }
+    });
+    if let Err(error) = walked {
+        tracing::debug!(?place, %error, "cannot look at all of an old copy");
+    }
+    (writes.count > 0).then_some((note, writes))
 }
 
 /// A digest that changes with each write to a tree, whatever the clock does.
 fn fingerprint(place: &Path, group: GroupId) -> Result<[u8; 32], CopyError> {
     let mut digest = blake3::Hasher::new();
     digest.update(&group.0.to_be_bytes());
-    walk(&Entry::open_root(place).at(place)?, place, |path, entry| {
+    let root = find_kept(place).unwrap_or_else(|| place.to_owned());
+    walk(&Entry::open_root(&root).at(&root)?, &root, |path, entry| {
         if path != NOTE {
             digest.update(path.as_os_str().as_encoded_bytes()).update(&[0]);
             // Probes for renames change the times of folders.

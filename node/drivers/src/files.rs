@@ -109,6 +109,11 @@ impl AllocDirs {
         self.root.with_file_name("folder-copies")
     }
 
+    /// The folder with the old copies of the host paths on this file system.
+    pub(crate) fn old_copies(&self) -> PathBuf {
+        self.root.with_file_name("old-copies")
+    }
+
     /// The folder with the journals of databases that are mounted as single files.
     pub(crate) fn journals(&self) -> PathBuf {
         self.root.with_file_name("journals")

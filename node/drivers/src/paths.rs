@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dunlin_core::data::deploy::{Finding, Kind, may_ship_unasked};
+use dunlin_data::old_copy::{Link, find_note};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
@@ -37,7 +38,9 @@ const MAX_LINKS: usize = 40;
 pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(inspect_old_copy(path).map(|finding| (finding, None)));
+        }
         Err(error) => return Err(error),
     };
     let kind = match metadata.is_dir() {
@@ -51,10 +54,18 @@ pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
         digest: tree.as_ref().map(FileTree::digest),
         is_on_network: Some(dunlin_data::is_on_network(path)),
         mount_point: find_mount_point(path),
-        moved_note: dunlin_data::old_copy::find_note(path).map(|note| note.display().to_string()),
+        moved_note: find_note(path).map(|note| note.display().to_string()),
         ..Finding::new(kind, format_identity(&metadata))
     };
     Ok(Some((finding, tree)))
+}
+
+/// Describes an old copy that has left its place. If it counted as missing, a deploy would begin with empty data.
+fn inspect_old_copy(path: &Path) -> Option<Finding> {
+    let link = Link::find(path)?;
+    let kind = if link.is_of_file() { Kind::File } else { Kind::Folder };
+    let identity = format_identity(&fs::symlink_metadata(&link.place).ok()?);
+    Some(Finding { moved_note: Some(find_note(path)?.display().to_string()), ..Finding::new(kind, identity) })
 }
 
 fn format_identity(metadata: &Metadata) -> String {

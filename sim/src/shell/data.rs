@@ -278,7 +278,7 @@ impl World {
                 | CopyCommand::SaveHorizon(_)
                 | CopyCommand::Prepare(_)
                 | CopyCommand::PrepareStarts(_)
-                | CopyCommand::WriteNotes { .. },
+                | CopyCommand::RetireFolders { .. },
             ) => return,
         }
         self.schedule_task(task);

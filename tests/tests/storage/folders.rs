@@ -34,7 +34,10 @@ fn project_stays_whole_when_its_data_leaves_and_compose_gets_the_data_back() {
         assert_eq!(wait_for_writes(second, folder), "h1");
     }
     assert_eq!(first.sh("LC_ALL=C ls -A site"), "DUNLIN-MOVED.txt\ncompose.yaml\nrows");
-    assert!(first.sh("cat wiki/data/DUNLIN-MOVED.txt").contains("h2"));
+    assert!(first.sh("cat wiki/data.DUNLIN-MOVED.txt").contains("h2"));
+    assert_eq!(first.sh("echo scan >wiki/data/scan || cat wiki/data/rows || echo refused"), "refused");
+    first.sh("cd wiki; dunlin deploy --wait");
+    assert_eq!(inside(first, "wiki/db", "cat /data/rows"), "one\ntwo");
 
     first.sh("dunlin rm wiki && mv wiki notes");
     let refusal = run(first, "/root/notes", &["deploy"]).unwrap_err();

@@ -4,6 +4,7 @@ use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Site, can_run};
 use dunlin_tests::wait::until;
 
+use super::old_copies::wait_for_link;
 use super::support::{IDLE, host_of, inside, run, stop, until_shown};
 
 /// `db` counts in a volume, a folder and an unnamed volume, and tells the test of each number that it has written.
@@ -71,15 +72,17 @@ fn data_moves_with_its_service_and_replaces_nothing_unasked() {
     let refusal = run(&site.hosts[0], "/root", &["volume", "move", "shop_data", "h1"]).unwrap_err();
     assert!(refusal.contains("`dunlin volume move --replace`"), "{refusal}");
     until_shown(&site.hosts[1], &["volume", "ls"], "failed: h1: ");
-    let old = site.hosts[0].sh("cat shop/uploads/rows");
+    wait_for_link(&site.hosts[0], "/root/shop/uploads");
+    let old = site.hosts[0].sh("cat /var/lib/dunlin/old-copies/.dunlin-copy-*/folder/rows");
     run(&site.hosts[1], "/root", &["volume", "move", "shop_data", "h1", "--replace"]).unwrap();
     assert_eq!(host_of(&site, "shop/db"), 0);
     wait_for_rows(&site);
     assert_nothing_is_lost(&site);
     assert_eq!(site.hosts[0].sh("cat shop/uploads.replaced-*/rows"), old);
 
-    site.hosts[1]
-        .sh("rm -r shop/uploads; docker container prune --force; docker volume rm $(docker volume ls --quiet)");
+    wait_for_link(&site.hosts[1], "/root/shop/uploads");
+    site.hosts[1].sh("eval \"$(sed -n 's/^Delete the old copy: *sudo //p' shop/uploads.DUNLIN-MOVED.txt)\"");
+    site.hosts[1].sh("docker container prune --force; docker volume rm $(docker volume ls --quiet)");
     run(&site.hosts[0], "/root", &["node", "drain", "h1", "--move-data", "--wait"]).unwrap();
     site.cut_power(0);
     site.hosts.swap(0, 1);

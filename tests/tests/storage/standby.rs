@@ -309,7 +309,7 @@ fn data_without_a_copy_must_be_given_up_by_name_in_a_promotion() {
     assert_eq!(inside(standby, "shop/db", "cat /data/rows; ls /uploads"), "one");
 
     site.boot(0);
-    until_shown(&site.hosts[0], &["volume", "ls"], "h1 has an old copy in its place");
+    until_shown(&site.hosts[0], &["volume", "ls"], "h1 has an old copy");
     let conflicts = run(&site.hosts[0], "/root", &["conflicts"]).unwrap();
     assert!(!conflicts.contains("uploads"), "the old home claims what was given up: {conflicts}");
     let refusal = run(&site.hosts[1], "/root", &["volume", "history", "shop_dat"]).unwrap_err();

@@ -59,6 +59,8 @@ impl FaultKind {
     pub const RECORD_STALE: Self = Self(23);
     /// Another node does not answer queries for the public zone. The subject is its name as a name server.
     pub const NAME_SERVER_SILENT: Self = Self(24);
+    /// A program has written to an old copy on the node's host. The subject is the path of that copy's note.
+    pub const OLD_COPY_WRITTEN: Self = Self(25);
 }
 
 /// One lasting fault in a node's header.

@@ -250,6 +250,8 @@ fn describe_old_copy(volumes: &[String], node: &str) -> String {
     let (folders, named): (Vec<_>, Vec<_>) = volumes.iter().cloned().partition(|it| VolumeName(it.clone()).is_folder());
     let mut steps = Vec::new();
     steps.extend((!named.is_empty()).then(|| format!("run `docker volume rm {}`", named.join(" "))));
-    steps.extend((!folders.is_empty()).then(|| format!("delete {}", folders.join(", "))));
+    steps.extend(
+        (!folders.is_empty()).then(|| format!("delete that of {}, as its DUNLIN-MOVED.txt says,", folders.join(", "))),
+    );
     cell(&format!("note: {node} keeps its old copy; once all works, you may {} there", steps.join(" and ")))
 }

@@ -48,12 +48,16 @@ pub enum CopyCommand {
     SaveAges(Vec<GroupId>),
     /// Has a node fetch images and look for host paths. The shell reports [`CopyReport::Prepared`] if it answers.
     Prepare(Preparation),
-    /// Says in each of these old folders where its data went. The shell reports nothing.
-    WriteNotes {
+    /// Makes these folders old copies, with notes that say where their data went. The shell reports nothing.
+    RetireFolders {
         /// The folders and files.
         folders: Vec<VolumeName>,
         /// The name of their new home.
         to: String,
+        /// The cut with which a move has ended. No comparison finds the writes after it, so the shell must.
+        last_cut: Option<(GroupId, CutId)>,
+        /// True if they will become a point.
+        awaits_point: bool,
     },
     /// Works on old data of this node.
     OldData {

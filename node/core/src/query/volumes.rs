@@ -106,6 +106,7 @@ fn describe_copy(view: &View, voters: &[NodeId], volume: &VolumeName, home: &Hom
             let node = home_name(view, old.node);
             match old.fate {
                 Fate::Left if old.is_overruled => format!("{node} has its earlier data, with writes that it may lack"),
+                Fate::Left if volume.is_folder() => format!("{node} has an old copy; see its DUNLIN-MOVED.txt there"),
                 Fate::Left => format!("{node} has an old copy in its place; you may delete it there"),
                 Fate::Point | Fate::SetAside => {
                     format!("{node} has its old data, which will become a point of history")

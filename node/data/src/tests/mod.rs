@@ -15,6 +15,7 @@ mod long_paths;
 mod manifests;
 mod marks;
 pub(crate) mod model;
+mod old_copies;
 mod parents;
 mod resuming;
 mod tails;

@@ -125,6 +125,8 @@ pub(crate) struct Engine {
     pub(crate) new_volumes: Mutex<volumes::NewVolumes>,
     /// Shared while moved data is installed, exclusive while seals are ended.
     pub(super) installing: tokio::sync::RwLock<()>,
+    /// Held while a folder becomes an old copy.
+    pub(super) retiring: tokio::sync::Mutex<()>,
     /// The engine's last answer to `GET /info` for a copy of data, and its time.
     pub(super) info_for_copies: tokio::sync::Mutex<Option<(Instant, SystemInfo)>>,
     pub(crate) faults: Faults,
@@ -231,6 +233,7 @@ impl Engine {
             dirs,
             new_volumes,
             installing: tokio::sync::RwLock::default(),
+            retiring: tokio::sync::Mutex::default(),
             info_for_copies: tokio::sync::Mutex::default(),
             faults: Faults::default(),
             freezes: Freezes::default(),

@@ -46,8 +46,9 @@ impl Drivers {
                 && !known.contains(&name)
                 && let Ok(places) = self.find_data(&[name].into(), false).await
             {
+                let has_note = |name: &VolumeName| name.is_folder() && find_note(Path::new(&name.0)).is_some();
                 let marked =
-                    places.into_iter().filter(|(_, path)| find_mark(path).is_some() && find_note(path).is_none());
+                    places.into_iter().filter(move |(name, path)| find_mark(path).is_some() && !has_note(name));
                 found.extend(
                     blocking(move || Ok(Vec::from_iter(marked.map(|(name, _)| name)))).await.unwrap_or_default(),
                 );

@@ -24,7 +24,7 @@ mod marks;
 pub(crate) mod moves;
 pub(crate) mod network;
 pub(crate) mod offers;
-mod old_data;
+pub(crate) mod old_data;
 mod operations;
 pub(crate) mod options;
 pub(crate) mod peers;

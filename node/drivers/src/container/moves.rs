@@ -12,7 +12,7 @@ use bollard::models::VolumeCreateRequest;
 use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::data::copies::{HeldSeal, InTheWay, Seal};
-use dunlin_data::{CopiedRoot, CopyError, GroupCopy, Member, mount_point};
+use dunlin_data::{CopiedRoot, CopyError, GroupCopy, Member, mount_point, old_copy};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{GroupId, MoveId, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -96,9 +96,11 @@ impl Arrival {
             return copy.hold_files(|| self.install_at_mount_point(&destination, dirs));
         }
         if is_dispensable(name, self.seal.group, &destination, staging) {
+            let present = old_copy::find_kept(&destination).unwrap_or_else(|| destination.clone());
             // The services need not wait for its deletion: the holder clears it once the next standby is current.
-            copy.absorb(&destination, &staging.with_added_extension("old")).map_err(permanent)?;
+            copy.absorb(&present, &staging.with_added_extension("old")).map_err(permanent)?;
         }
+        old_copy::reopen(&destination).map_err(permanent)?;
 
         let beside = if name.is_folder() { &destination } else { staging };
         let aside = format!("{}.replaced-{}", beside.display(), self.seal.id);
@@ -216,6 +218,8 @@ impl Engine {
         }
         self.set_arriving(&name, None).await;
         self.forget_mark(&name).await;
+        // A rename of the old copy may still be under way.
+        drop(self.retiring.lock().await);
         let dirs = self.dirs.clone();
         let set_aside = on_thread(move || arrival.install(volume_folder, &copy, &dirs)).await??;
         // The volume needs its holder.

@@ -154,7 +154,7 @@ fn describe_user_mapping(info: &SystemInfo) -> String {
 
 /// The place of a folder or file. If its path is a link, as to a data disk, the link stays.
 pub(super) fn resolve(path: &str) -> PathBuf {
-    std::fs::canonicalize(path).unwrap_or_else(|_| path.into())
+    old_copy::resolve(Path::new(path))
 }
 
 /// The final place of a volume or folder, and the staging folder of its copy on the same file system. Blocks.
@@ -281,8 +281,9 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
         }
     }
 
+    let present = old_copy::find_kept(&destination).unwrap_or_else(|| destination.clone());
     if !offer.may_replace
-        && dunlin_data::is_occupied(&destination).map_err(permanent)?
+        && dunlin_data::is_occupied(&present).map_err(permanent)?
         && !is_dispensable(&name, offer.group, &destination, &staging)
     {
         let name = name.describe();
@@ -333,6 +334,13 @@ pub(super) async fn locate(
     Ok((is_elsewhere || tokio::fs::try_exists(&path).await.map_err(permanent)?).then_some((path, volume)))
 }
 
+/// The new path of a folder or file whose old copy has left its place.
+async fn find_kept(name: &VolumeName) -> Result<Option<VolumeName>, MoveFailure> {
+    let path = PathBuf::from(&name.0);
+    let kept = on_thread(move || old_copy::find_kept(&path)).await?;
+    Ok(kept.map(|kept| VolumeName(kept.display().to_string())))
+}
+
 impl Drivers {
     /// Describes data for the node `to`. Data that is gone is part of the offer, because its standby may have it.
     ///
@@ -345,6 +353,7 @@ impl Drivers {
         moving: Option<MoveId>,
     ) -> Result<Offer, OfferError> {
         let (docker, info) = self.shared.engine.connect_for_copy().await?;
+        self.shared.engine.reopen_old_copies(transfer.roots.keys()).await.map_err(permanent)?;
         let mut roots = Vec::new();
         for (name, since) in &transfer.roots {
             let (path, volume) = locate(&docker, name).await?.unzip();
@@ -415,8 +424,8 @@ impl Drivers {
         Ok(locate(&docker, name).await?.map(|(path, _)| path))
     }
 
-    /// The places of those of these volumes and folders that hold data here. With `must_be_unused`, no container may
-    /// write to them.
+    /// The places of those of these volumes and folders that hold data here, or the new paths of their old copies.
+    /// With `must_be_unused`, no container may write to them.
     ///
     /// # Errors
     /// One does, or the engine does not answer.
@@ -431,7 +440,11 @@ impl Drivers {
         }
         let mut found = Vec::new();
         for name in names {
-            let Some((path, _)) = locate(&docker, name).await? else { continue };
+            let present = match name.is_folder() {
+                true => find_kept(name).await?,
+                false => None,
+            };
+            let Some((path, _)) = locate(&docker, present.as_ref().unwrap_or(name)).await? else { continue };
             let place = tokio::fs::canonicalize(&path).await.map_err(permanent)?;
             let checked = place.clone();
             let has_data = move || match mount_point::is_mount_point(&checked) {

@@ -1,18 +1,22 @@
-//! Puts away the data whose home this node has ceased to be. A user's folder stays in its place, as an old copy.
+//! Puts away the data whose home this node has ceased to be. A user's folder stays on the host, as an old copy.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use dunlin_core::access::folders;
 use dunlin_core::contract::{MoveFailure, StartSpec};
 use dunlin_core::text::quoted;
 use dunlin_core::view::mounts::{is_listed_cache, normalize};
-use dunlin_data::{GroupCopy, old_copy};
+use dunlin_data::GroupCopy;
+use dunlin_data::old_copy::{self, Link, Retirement};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
 
+use super::engine::Engine;
 use super::offers::{find_places, on_thread, permanent, resolve};
 use crate::Drivers;
+use crate::blocking::blocking;
 use crate::files::AllocDirs;
 
 /// True for a host path, unless dunlin has made it in a place of its own.
@@ -21,18 +25,35 @@ fn belongs_to_user(name: &VolumeName, dirs: &AllocDirs) -> bool {
     name.is_folder() && !path.starts_with(folders::ROOT) && !path.starts_with(dirs.copies())
 }
 
-fn format_note(name: &VolumeName, host: &str, to: &str) -> String {
+/// `kept` is the new path of an old copy that has left its place.
+fn format_note(name: &VolumeName, host: &str, to: &str, kept: Option<&Path>) -> String {
     let word = quoted(&name.0);
-    format!(
-        "This is an old copy. dunlin has moved {name} from {host} to {to}.\n\
-         No service uses this copy, and it lacks all later changes. You may delete it.\n\
+    let opening = format!(
+        "dunlin has moved {name} from {host} to {to}.\n\
+         No service uses the old copy on {host}, and it lacks all later changes.\n\
          \n\
          See where the data is now:  dunlin volume ls\n\
-         Bring it back to that path: dunlin volume move {word} {host}\n"
+         Bring it back to that path: dunlin volume move {word} {host}\n\
+         \n"
+    );
+    let Some(kept) = kept else {
+        return opening
+            + "Files that you put here reach no service; `dunlin problems` names them.\n\
+               Take what you need before you delete the old copy. To use it anyway, delete this note.\n";
+    };
+    let place = quoted(&resolve(&name.0).to_string_lossy());
+    let private = quoted(&kept.parent().unwrap_or(kept).to_string_lossy());
+    let kept = quoted(&kept.to_string_lossy());
+    format!(
+        "{opening}The path is now a link that leads nowhere, so that programs which still use it fail.\n\
+         \n\
+         Delete the old copy:        sudo rm -r {private}\n\
+         Then free the path:         rm {place}  # and delete this note\n\
+         Use it without dunlin:      rm {place} && sudo mv {kept} {place}  # and delete this note\n"
     )
 }
 
-/// Refuses a start that would write to an old copy. If an operator has made that copy the data again, its note goes.
+/// Refuses a start that would use an old copy. If an operator has made that copy the data again, its note goes.
 /// A cache folder may start from an old copy, and then loses its note too. Blocks.
 pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
     let homes = || spec.data.iter().filter(|name| name.is_folder());
@@ -41,45 +62,92 @@ pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
     }
 
     let shipments = spec.workload.shipments();
-    for mount in spec.workload.mounts().iter().filter(|mount| !mount.read_only) {
+    for mount in spec.workload.mounts() {
         let MountSource::Host(host) = &mount.source else { continue };
         let path = normalize(&host.path);
-        let is_shipped = shipments.iter().any(|it| it.source == path && it.tree.as_file().is_some());
-        let is_new = !is_shipped && !homes().any(|name| Path::new(&path).starts_with(&name.0));
-        // A global service uses whatever each host has.
-        if is_new
-            && !matches!(spec.replica.slot, Slot::Node(_))
-            && let Some(note) = old_copy::find_note(Path::new(&path))
-        {
-            let is_memory = spec.memory.keys().any(|name| Path::new(&path).starts_with(&name.0));
-            if is_memory || is_listed_cache(&spec.implicit.caches, &mount.target) {
-                old_copy::remove_note(&resolve(&path)).map_err(io::Error::other)?;
-                // The note of an enclosing folder stays, and would invite its reader to delete the cache.
-                if old_copy::find_note(Path::new(&path)).is_none() {
-                    continue;
-                }
-            }
+        let place = Path::new(&path);
+        let is_shipped =
+            shipments.iter().any(|it| it.source == path && (mount.read_only || it.tree.as_file().is_some()));
+        if is_shipped || homes().any(|name| place.starts_with(&name.0)) {
+            continue;
+        }
+
+        // A global service writes to whatever each host has.
+        let is_global = matches!(spec.replica.slot, Slot::Node(_));
+        let is_cache = spec.memory.keys().any(|name| place.starts_with(&name.0))
+            || is_listed_cache(&spec.implicit.caches, &mount.target);
+        if !mount.read_only && (is_global || is_cache) {
+            old_copy::reopen(place).map_err(io::Error::other)?;
+        }
+        // The note of an enclosing folder stays, and would invite its reader to delete the cache.
+        if !mount.read_only && is_cache && !is_global {
+            old_copy::remove_note(&resolve(&path)).map_err(io::Error::other)?;
+        }
+
+        let may_use = (mount.read_only || is_global) && Link::find(place).is_none();
+        if !may_use && let Some(note) = old_copy::find_note(place) {
             return Err(io::Error::other(format!("{path} is an old copy on its host; see {}", note.display())));
         }
     }
     Ok(())
 }
 
+impl Engine {
+    /// Puts the old copies among these names back in their places, because this node is their home again.
+    pub(super) async fn reopen_old_copies<'a>(&self, names: impl Iterator<Item = &'a VolumeName>) -> io::Result<()> {
+        let folders: Vec<VolumeName> = names.filter(|name| name.is_folder()).cloned().collect();
+        if folders.is_empty() {
+            return Ok(());
+        }
+        drop(self.retiring.lock().await);
+        let reopen = move || folders.iter().try_for_each(|name| old_copy::reopen(Path::new(&name.0)));
+        blocking(move || reopen().map_err(io::Error::other)).await
+    }
+}
+
+/// A user's folder or file whose data has moved to another node.
+#[derive(Debug)]
+pub struct MovedFolder {
+    /// Its path.
+    pub name: VolumeName,
+    /// See [`Retirement::last_cut_at`].
+    pub last_cut_at: Option<SystemTime>,
+    /// See [`Retirement::awaits_point`].
+    pub awaits_point: bool,
+}
+
 impl Drivers {
-    /// Leaves a note in each of a user's folders among these, which says that its data has moved from `host` to `to`.
+    /// Makes a user's folder an old copy, whose note says that its data has moved from `host` to `to`. Does nothing
+    /// unless `is_old` confirms that this node has not become its home again. A later start waits for the rename.
     ///
     /// # Errors
-    /// A note cannot be written.
-    pub async fn write_notes(&self, names: &[VolumeName], host: &str, to: &str) -> Result<(), MoveFailure> {
-        for name in names.iter().filter(|name| belongs_to_user(name, &self.shared.engine.dirs)).cloned() {
-            let text = format_note(&name, host, to);
-            on_thread(move || old_copy::write_note(&resolve(&name.0), &text)).await?.map_err(permanent)?;
+    /// The note cannot be written.
+    pub async fn retire_folder(
+        &self,
+        moved: MovedFolder,
+        host: &str,
+        to: &str,
+        is_old: impl Future<Output = Result<bool, MoveFailure>>,
+    ) -> Result<(), MoveFailure> {
+        let engine = &self.shared.engine;
+        let MovedFolder { name, last_cut_at, awaits_point } = moved;
+        let _retiring = engine.retiring.lock().await;
+        if !belongs_to_user(&name, &engine.dirs) || !is_old.await? {
+            return Ok(());
         }
-        Ok(())
+
+        let folder = engine.dirs.old_copies();
+        let host = host.to_owned();
+        let to = to.to_owned();
+        let retire = move || {
+            let retirement = Retirement { folder: &folder, last_cut_at, awaits_point };
+            old_copy::retire(&resolve(&name.0), retirement, |kept| format_note(&name, &host, &to, kept))
+        };
+        on_thread(retire).await?.map_err(permanent)
     }
 
     /// Gives up old data that a point has. A volume leaves its place, and becomes the base of the next copy that the
-    /// copy receives. A user's folder stays, and must have its note.
+    /// copy receives. A user's folder stays on the host, and must have its note.
     ///
     /// # Errors
     /// A container writes to the data, or it cannot be renamed.
@@ -95,7 +163,7 @@ impl Drivers {
             let dirs = self.shared.engine.dirs.clone();
             let release = move || {
                 if belongs_to_user(&name, &dirs) {
-                    return old_copy::record_saved(&path, group).map_err(io::Error::other);
+                    return old_copy::record_saved(&resolve(&name.0), group).map_err(io::Error::other);
                 }
                 copy.absorb(&path, &find_places(&name, group, &info, &dirs).1).map_err(io::Error::other)?;
                 // The engine expects a volume to have its folder.
@@ -137,5 +205,26 @@ mod tests {
         spec.implicit.caches = vec!["/media".into()];
         check_old_copies(&spec).unwrap();
         assert_eq!(old_copy::find_note(folder.path()), None);
+    }
+
+    #[test]
+    fn renamed_old_copy_is_refused_to_a_reader_and_returns_for_a_cache() {
+        let root = tempfile::tempdir().unwrap();
+        let place = resolve(&root.path().to_string_lossy()).join("media");
+        std::fs::create_dir_all(place.join("films")).unwrap();
+        let retirement = Retirement { folder: &root.path().join("old"), last_cut_at: None, awaits_point: false };
+        old_copy::retire(&place, retirement, |_| "moved".to_owned()).unwrap();
+        let check = |read_only| {
+            let source = MountSource::Host(HostPath { path: place.display().to_string(), ..HostPath::default() });
+            let mut spec = container_spec(AllocId(1));
+            let Workload::Docker(image) = &mut spec.workload else { panic!("it is a container") };
+            image.options = vec![ContainerOption::Mounts(vec![Mount { target: "/media".into(), read_only, source }])];
+            spec.implicit.caches = vec!["/media".into()];
+            check_old_copies(&spec)
+        };
+
+        assert!(check(true).is_err());
+        check(false).unwrap();
+        assert!(place.is_dir());
     }
 }

@@ -272,6 +272,7 @@ impl Engine {
         for name in &spec.data {
             self.check_installed(name).await.map_err(StartFailure::Other)?;
         }
+        self.reopen_old_copies(spec.data.iter()).await.map_err(|error| StartFailure::Other(error.to_string()))?;
         for mount in spec.workload.mounts() {
             let name = match &mount.source {
                 MountSource::Host(host) => VolumeName(host.path.clone()),

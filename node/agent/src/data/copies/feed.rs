@@ -141,9 +141,9 @@ impl Agent {
             CopyCommand::PrepareStarts(workloads) => {
                 tokio::spawn(async move { copier.drivers.prepare_starts(&workloads).await });
             }
-            CopyCommand::WriteNotes { folders, to } => {
+            CopyCommand::RetireFolders { folders, to, last_cut, awaits_point } => {
                 tokio::spawn(async move {
-                    if let Err(error) = copier.drivers.write_notes(&folders, &copier.host, &to).await {
+                    if let Err(error) = copier.retire_folders(folders, &to, last_cut, awaits_point).await {
                         tracing::warn!(%error, "cannot leave a note in a folder whose data has moved");
                     }
                 });

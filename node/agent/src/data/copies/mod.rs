@@ -11,6 +11,7 @@ pub(crate) mod lag;
 mod link;
 mod long_pauses;
 mod moves;
+mod old_copies;
 mod old_data;
 pub(crate) mod peers;
 pub(crate) mod readiness;

@@ -18,7 +18,7 @@ use crate::run::Agent;
 const MANIFESTS: &str = "manifests";
 
 impl Copier {
-    fn locate_manifest(&self, group: GroupId) -> PathBuf {
+    pub(super) fn locate_manifest(&self, group: GroupId) -> PathBuf {
         self.folder.with_file_name(MANIFESTS).join(group.to_string())
     }
 
@@ -121,8 +121,8 @@ impl Copier {
         roots: Vec<VolumeName>,
         needs_point: bool,
     ) -> Result<OldDataOutcome, MoveFailure> {
-        // The first attempt to write the notes may have failed.
-        self.drivers.write_notes(&roots, &self.host, "another host").await?;
+        // Single files have waited for their point, and the first attempt with a folder may have failed.
+        self.retire_folders(roots.clone(), "another host", None, false).await?;
         self.pursue(group, Goal::Release { roots, needs_point }).await.map(|_| OldDataOutcome::Released)
     }
 

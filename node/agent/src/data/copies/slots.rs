@@ -154,6 +154,7 @@ impl Copier {
     pub(crate) async fn maintain(self) {
         let mut thawing = JoinSet::new();
         tokio::spawn(self.clone().delete_stale_downloads());
+        tokio::spawn(self.clone().watch_old_copies());
         let is_home = |agent: &mut Agent| agent.node.view().data_groups().values().any(|it| it.home == agent.me);
         if self.ask(is_home).await.unwrap_or(false) {
             // A home may be a standby too, so a dead engine must not stop the upkeep.

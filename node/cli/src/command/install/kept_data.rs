@@ -60,7 +60,8 @@ pub(super) fn wipe_and_list(data_dir: &Path, to_wipe: Option<&ConfirmedVolumes>)
         };
         let age = if item.is_old_copy { "an old copy of " } else { "" };
         let kind = if name.is_folder() { "folder" } else { "volume" };
-        render::print_line(&format!("kept {age}{kind} {name}{why}"))?;
+        let place = item.renamed_to.as_ref().map(|path| format!(" as {}", path.display())).unwrap_or_default();
+        render::print_line(&format!("kept {age}{kind} {name}{place}{why}"))?;
     }
 
     if let Some(copies) = &kept.copies {

@@ -90,7 +90,7 @@ impl Obstacle {
             }
             Self::OldCopy { path, note, host } => (
                 format!("{path} is an old copy: its data has moved away from {host}"),
-                format!("{note} says how to get the data back; delete that file to use the old copy"),
+                format!("{note} says how to get the data back, or to use the old copy"),
             ),
             Self::PathTooLong { path } => (
                 format!("{path} is too long for a folder with a home"),

@@ -185,9 +185,9 @@ fn should_run_with(view: &View, key: &ServiceKey, volume: &VolumeName) -> bool {
     matches!(current.service.mode, Mode::Replicated(1..)) && !may_finish && !is_excluded
 }
 
-/// The command that says in each old folder where its data went. None before all homes have changed, or while a
+/// The command that makes old copies of the folders of old data. None before all homes have changed, or while a
 /// container here may still write to the data.
-fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
+fn plan_retirement(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
     let view = cluster.view;
     let members = view.old_members(old);
     let folders: Vec<VolumeName> = roots_of(&members).into_keys().filter(VolumeName::is_folder).collect();
@@ -197,7 +197,11 @@ fn plan_notes(cluster: Snapshot<'_>, old: &OldData) -> Option<CopyCommand> {
     let is_used = view.find_live_overlap(old).is_some()
         || cluster.owned.values().any(|own| own.may_run() && overlaps(&members, &own.reach(view)));
     // A note says that the folder may be deleted, and would go along with a copy by hand.
-    (!old.is_released && !old.is_overruled && !is_home && !is_used).then_some(CopyCommand::WriteNotes { folders, to })
+    if old.is_released || old.is_overruled || is_home || is_used {
+        return None;
+    }
+    let last_cut = old.base.filter(|_| old.fate != Fate::SetAside).map(|cut| (old.group, cut));
+    Some(CopyCommand::RetireFolders { folders, to, last_cut, awaits_point: old.fate != Fate::Left })
 }
 
 /// The progress of old data for whose point the disk has no room.
@@ -355,7 +359,7 @@ impl OldDataKeeper {
                 continue;
             }
             if !task.has_notes
-                && let Some(command) = plan_notes(cluster, old)
+                && let Some(command) = plan_retirement(cluster, old)
             {
                 task.has_notes = true;
                 effects.commands.push(command);

@@ -17,7 +17,7 @@ use crate::engine::Node;
 use crate::public_zone::records::is_about_records;
 use crate::query::SubjectKind;
 use crate::registries::logins;
-use crate::text::{listed, node_name};
+use crate::text::{listed, node_name, quoted};
 use crate::view::View;
 use crate::view::network::subnet_claims;
 
@@ -153,16 +153,24 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
             SubjectKind::Volume,
             &format!("a container on {name} that dunlin has not started writes to it"),
         ),
+        FaultKind::OLD_COPY_WRITTEN => {
+            of_node(&ProblemReason::WritesSetAside, "has writes in an old copy, which reach no service")
+        }
         FaultKind(number) => of_node(&ProblemReason::AgentFault, &format!("has a fault of kind {number} {subject}")),
     };
-    let is_known_to_doctor = matches!(
-        *kind,
-        FaultKind::DNS_FAILED | FaultKind::CERTIFICATE_STUCK | FaultKind::CLOCK_WRONG | FaultKind::RECORD_SKIPPED
-    );
+    let remedy = match *kind {
+        FaultKind::DNS_FAILED | FaultKind::CERTIFICATE_STUCK | FaultKind::CLOCK_WRONG | FaultKind::RECORD_SKIPPED => {
+            suggest_doctor(&name)
+        }
+        FaultKind::OLD_COPY_WRITTEN => {
+            format!("touch {} # on {name}: first stop the writer, and take what you need", quoted(subject))
+        }
+        _ => String::new(),
+    };
     Some(ProblemRow {
         // Two nodes can have one name, and one node several faults with one reason.
         key: format!("{}:{id}:{}:{subject}", row.key, kind.0),
-        remedy: if is_known_to_doctor { suggest_doctor(&name) } else { String::new() },
+        remedy,
         node: Some(name),
         since_ms: Some(since.0),
         ..row

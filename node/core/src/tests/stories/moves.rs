@@ -223,7 +223,7 @@ fn folder_is_not_offered_for_deletion_while_a_folder_in_it_is_still_at_home() {
         written(&world.ask(Request::SetVolumeHome { volume: volume(name), node, stack: None, ack: Ack::All, timeout }));
         world.run(5);
         let mut commands = world.cluster.hosts[target].copy_commands.iter();
-        assert!(!commands.any(|command| matches!(command, CopyCommand::WriteNotes { .. })), "{name}");
+        assert!(!commands.any(|command| matches!(command, CopyCommand::RetireFolders { .. })), "{name}");
         let view = world.node(target).view();
         let outer = view.old_data_at(id(target), &volume("/srv/app")).expect("a record");
         assert_eq!(view.find_live_overlap(outer).is_none(), is_old, "{name}");

@@ -1,0 +1,195 @@
+//! Tests what becomes of a user's folder or file whose data has moved.
+
+use super::*;
+use crate::old_copy::{Link, Retirement, find_kept, find_note, find_writes, has_edits, reopen, resolve};
+
+struct OldHost(TempDir);
+
+impl OldHost {
+    /// A host with the folder `shop/data`, which has the file `rows`.
+    fn new() -> Self {
+        let host = Self(tempfile::tempdir().unwrap());
+        host.write("shop/data/rows", "one");
+        host
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.0.path().canonicalize().unwrap().join(path)
+    }
+
+    fn write(&self, path: &str, content: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.path(path).parent().unwrap()).unwrap();
+        fs::write(self.path(path), content).unwrap();
+    }
+
+    fn retire_with(&self, path: &str, last_cut_at: Option<SystemTime>, awaits_point: bool) -> PathBuf {
+        let place = resolve(&self.path(path));
+        let retirement = Retirement { folder: &self.path("old-copies"), last_cut_at, awaits_point };
+        old_copy::retire(&place, retirement, |kept| format!("{kept:?}")).unwrap();
+        place
+    }
+
+    fn retire(&self, path: &str) -> PathBuf {
+        self.retire_with(path, None, false)
+    }
+}
+
+fn list_writes(place: &Path) -> Vec<PathBuf> {
+    find_writes(place).into_iter().flat_map(|(_, files)| files.first).map(PathBuf::from).collect()
+}
+
+#[test]
+fn old_folder_takes_no_read_or_write_and_returns_whole() {
+    let host = OldHost::new();
+    let place = host.retire("shop/data");
+    host.retire("shop/data");
+
+    assert!(fs::read(place.join("rows")).is_err());
+    assert!(fs::write(place.join("scan"), "").is_err());
+    assert!(fs::write(&place, "").is_err());
+    assert!(fs::create_dir_all(place.join("inbox")).is_err());
+    assert_eq!(find_note(&place.join("inbox")), Some(host.path("shop/data.DUNLIN-MOVED.txt")));
+    assert!(!has_edits(&place).unwrap());
+
+    reopen(&place).unwrap();
+    assert_eq!(fs::read_to_string(place.join("rows")).unwrap(), "one");
+    assert_eq!(find_note(&place), Some(place.join(old_copy::NOTE)));
+    assert!(!has_edits(&place).unwrap());
+    assert_eq!(fs::read_dir(host.path("old-copies")).unwrap().count(), 0);
+}
+
+#[test]
+fn single_file_leaves_its_place_once_it_is_a_point() {
+    let host = OldHost::new();
+    let place = host.retire_with("shop/data/rows", None, true);
+    assert!(place.is_file());
+
+    let_stamps_settle();
+    host.retire("shop/data/rows");
+    assert!(fs::write(&place, "two").is_err());
+    assert!(!has_edits(&place).unwrap());
+
+    reopen(&place).unwrap();
+    assert_eq!(fs::read_to_string(&place).unwrap(), "one");
+}
+
+#[test]
+fn users_link_to_a_data_disk_stays() {
+    let host = OldHost::new();
+    symlink("shop/data", host.path("link")).unwrap();
+    let place = host.retire("link");
+    assert_eq!(resolve(&host.path("link")), place);
+
+    reopen(&host.path("link")).unwrap();
+    assert_eq!(fs::read_link(host.path("link")).unwrap(), Path::new("shop/data"));
+    assert_eq!(fs::read_to_string(host.path("link/rows")).unwrap(), "one");
+}
+
+#[test]
+fn copied_link_is_recognised_but_takes_no_data() {
+    let host = OldHost::new();
+    let place = host.retire("shop/data");
+    symlink(fs::read_link(&place).unwrap(), host.path("other")).unwrap();
+
+    reopen(&host.path("other")).unwrap();
+    assert!(Link::find(&host.path("other")).is_some());
+    assert!(find_kept(&place).unwrap().join("rows").exists());
+}
+
+#[test]
+fn second_old_copy_of_a_path_leaves_the_first_alone() {
+    let host = OldHost::new();
+    let place = host.retire("shop/data");
+    let first = find_kept(&place).unwrap();
+    fs::remove_dir_all(host.path("shop")).unwrap();
+    host.write("shop/data/rows", "two");
+
+    host.retire("shop/data");
+    assert_eq!(fs::read_to_string(first.join("rows")).unwrap(), "one");
+    assert_eq!(fs::read_to_string(find_kept(&place).unwrap().join("rows")).unwrap(), "two");
+}
+
+#[test]
+fn deleted_old_copy_frees_its_place() {
+    let host = OldHost::new();
+    let place = host.retire("shop/data");
+    fs::remove_dir_all(host.path("old-copies")).unwrap();
+
+    reopen(&place).unwrap();
+    assert_eq!(fs::read_dir(host.path("shop")).unwrap().count(), 0);
+}
+
+#[test]
+fn project_stays_and_only_writes_of_data_count() {
+    for own in ["compose.yaml", "stacks/web/stack.yml", ".env", "Dockerfile"] {
+        let host = OldHost::new();
+        host.write(&format!("shop/{own}"), "services: {}");
+        let place = host.retire("shop");
+        assert!(place.is_dir(), "{own}");
+
+        let_stamps_settle();
+        for path in ["shop/compose.yaml", "shop/.env", "shop/data/scan"] {
+            host.write(path, "new");
+        }
+        assert_eq!(list_writes(&place), [host.path("shop/data/scan")], "{own}");
+    }
+}
+
+#[test]
+fn folder_in_a_checkout_leaves_unless_git_tracks_its_files() {
+    for (tracked, leaves) in [("data/.gitkeep", true), ("data/rows", false), ("database/rows", true)] {
+        let host = OldHost::new();
+        host.write("shop/.git/info/exclude", "");
+        host.write("shop/.git/index", [b"DIRC\0\0\0\x02\0", &[tracked.len() as u8][..], tracked.as_bytes()].concat());
+        assert_eq!(host.retire("shop/data").is_symlink(), leaves, "{tracked}");
+        let excluded = fs::read_to_string(host.path("shop/.git/info/exclude")).unwrap();
+        assert_eq!(excluded.trim(), if leaves { "/data" } else { "" }, "{tracked}");
+    }
+}
+
+#[test]
+fn writes_after_the_last_cut_and_through_an_open_file_are_found() {
+    let host = OldHost::new();
+    let mut open = File::create(host.path("shop/data/log")).unwrap();
+    let last_cut_at = SystemTime::now();
+    let_stamps_settle();
+    host.write("shop/data/scan", "early");
+    let place = host.retire_with("shop/data", Some(last_cut_at), true);
+    open.write_all(b"late").unwrap();
+
+    let kept = find_kept(&place).unwrap();
+    assert_eq!(list_writes(&place), [kept.join("log"), kept.join("scan")]);
+    assert!(has_edits(&place).unwrap());
+}
+
+#[test]
+fn write_to_a_folder_that_has_replaced_the_link_is_found() {
+    let host = OldHost::new();
+    let place = host.retire("shop/data");
+    fs::remove_file(&place).unwrap();
+    let_stamps_settle();
+    host.write("shop/data/scan", "new");
+    assert_eq!(list_writes(&place), [place.join("scan")]);
+}
+
+#[test]
+fn bare_mount_point_and_file_of_variables_stay() {
+    let host = OldHost::new();
+    fs::create_dir(host.path("disk")).unwrap();
+    assert!(host.retire("disk").is_dir());
+
+    host.write("shop/.env", "COMPOSE_PROJECT_NAME=store");
+    assert!(host.retire("shop/.env").is_file());
+}
+
+#[test]
+fn folder_that_its_user_has_taken_back_stays() {
+    let host = OldHost::new();
+    let place = host.retire("shop/data");
+    let kept = find_kept(&place).unwrap();
+    fs::remove_file(find_note(&place).unwrap()).unwrap();
+    fs::remove_file(&place).unwrap();
+    fs::rename(kept, &place).unwrap();
+
+    assert!(host.retire("shop/data").join("rows").exists());
+}
