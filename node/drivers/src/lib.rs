@@ -59,7 +59,7 @@ use dunlin_core::contract::{
 };
 use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy, Workload};
+use dunlin_gossip::model::{AllocId, DriverKind, GroupId, HostFault, Probe, StopPolicy, Workload};
 use dunlin_host::gpus::Gpu;
 pub use faults::Faults;
 use files::AllocDirs;
@@ -132,7 +132,7 @@ pub struct DriversConfig {
 enum TaskCommand {
     Start(Box<StartSpec>),
     Stop(StopPolicy),
-    Extend(dunlin_gossip::time::Instant),
+    Extend { until: dunlin_gossip::time::Instant, group: Option<GroupId> },
     Guard { attempt: u32, until: Option<dunlin_gossip::time::Instant> },
     Resume { attempt: u32, until: dunlin_gossip::time::Instant },
     End(End),
@@ -246,11 +246,15 @@ impl Drivers {
             DriverCommand::Attach { alloc, attempt, address } => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
+                    // A new device would lead around the container's fence.
+                    shared.engine.pauses.wait_until_far_from_pause(alloc).await;
                     let outcome = shared.engine.attach(alloc, attempt, address).await;
                     shared.emit(DriverEvent::Attached { alloc, attempt, address, outcome }).await;
                 });
             }
-            DriverCommand::Extend { alloc, until } => self.shared.dispatch(alloc, TaskCommand::Extend(until)),
+            DriverCommand::Extend { alloc, until, group } => {
+                self.shared.dispatch(alloc, TaskCommand::Extend { until, group });
+            }
             DriverCommand::Guard { alloc, attempt, until } => {
                 self.shared.dispatch(alloc, TaskCommand::Guard { attempt, until });
             }

@@ -60,6 +60,8 @@ const NOT_FOUND: u8 = 127;
 const TERM: &str = "xterm";
 /// The error for an allocation that is not running.
 pub(crate) const NOT_RUNNING: &str = "its replica does not run there now; dunlin ps";
+/// The error for a command in a paused container.
+const PAUSED: &str = "its container is paused, because its host lacks the lease of its data; dunlin volume ls";
 /// The error for an operation on a process.
 const NO_CONTAINER: &str = "it is a process of its host, and has no container";
 /// The error for a leased process without control groups: its keeper could not kill the command.
@@ -143,7 +145,15 @@ impl Drivers {
         }
         let alloc = AllocId::parse(&request.allocation).ok_or(NOT_RUNNING)?;
         let kind = shared.table.lock().kind(alloc);
-        let (frames, receiver) = mpsc::channel(QUEUE);
+        let (frames, mut receiver) = mpsc::channel(QUEUE);
+        if kind != Some(DriverKind::Exec)
+            && matches!(request.operation, None | Some(Operation::Attach | Operation::Upload { .. }))
+        {
+            if shared.engine.pauses.is_paused(alloc) {
+                return Err(PAUSED.to_owned());
+            }
+            receiver = shared.engine.pauses.relay(alloc, receiver);
+        }
         let (resize, size) = watch::channel(request.terminal.unwrap_or_default());
         let client = Client { frames, size, _permit: permit };
         let input = match (kind, request.operation.take()) {

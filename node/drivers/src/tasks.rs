@@ -95,7 +95,7 @@ impl TaskTable {
             // Both drivers handle a stop or forget of an unknown allocation in the same way.
             TaskCommand::Start(_) | TaskCommand::Stop(_) | TaskCommand::End(End::Forget) => DriverKind::Exec,
             // An unknown allocation has no lease to change.
-            TaskCommand::Extend(_) | TaskCommand::Guard { .. } | TaskCommand::Resume { .. } => return None,
+            TaskCommand::Extend { .. } | TaskCommand::Guard { .. } | TaskCommand::Resume { .. } => return None,
         };
         self.tasks.remove(&alloc);
         let (commands, inbox) = mpsc::unbounded_channel();

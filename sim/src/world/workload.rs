@@ -222,7 +222,7 @@ impl Processes {
     pub(crate) fn command(&mut self, command: DriverCommand, now: Nanos, clock: Clock, rng: &mut Rng) -> Vec<Effect> {
         match command {
             DriverCommand::Start(spec) => self.start(*spec, now, clock, rng),
-            DriverCommand::Extend { alloc, until } => {
+            DriverCommand::Extend { alloc, until, .. } => {
                 let lease = self.all.get_mut(&alloc).and_then(|process| process.lease.as_mut());
                 if let Some(lease) = lease.filter(|lease| **lease > clock.local(now)) {
                     *lease = until.max(*lease);

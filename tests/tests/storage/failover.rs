@@ -40,6 +40,13 @@ pub(super) fn list_containers(host: &Machine) -> String {
     host.sh("docker ps --quiet")
 }
 
+/// True if the only container of a host serves its page to a client on that host.
+fn answers_its_host(host: &Machine) -> bool {
+    let address =
+        host.sh("docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' $(docker ps -q)");
+    host.run("curl", &["--fail", "--max-time", "3", &format!("http://{address}/rows")]).is_ok()
+}
+
 pub(super) fn count_guards(host: &Machine) -> usize {
     host.sh("ls /var/lib/dunlin/guards").lines().count()
 }
@@ -267,9 +274,10 @@ fn standby_takes_over_from_a_shutdown_that_stops_the_link_first() {
 
 #[test]
 #[ignore = "takes three minutes"]
-fn container_of_a_home_without_agent_and_network_halts_before_the_standby_starts_and_its_writes_are_kept() {
-    if !can_run("container_of_a_home_without_agent_and_network_halts_before_the_standby_starts_and_its_writes_are_kept")
-    {
+fn container_of_a_home_without_agent_and_network_is_fenced_before_the_standby_starts_and_its_writes_are_kept() {
+    if !can_run(
+        "container_of_a_home_without_agent_and_network_is_fenced_before_the_standby_starts_and_its_writes_are_kept",
+    ) {
         return;
     }
     let site = start_shop();
@@ -278,11 +286,13 @@ fn container_of_a_home_without_agent_and_network_halts_before_the_standby_starts
     site.set_link(0, false);
     home.stop("agent", Signal::SIGKILL);
     home.sh("docker exec $(docker ps --quiet) sh -c 'echo unsent >>/data/rows; sync'");
+    assert!(answers_its_host(home));
     until("a container on another host", 2 * TIMEOUT, || {
         let has_started = site.hosts[1..].iter().any(|host| !list_containers(host).is_empty());
         if has_started { Ok(()) } else { Err("none".to_owned()) }
     });
-    home.sh("! docker exec $(docker ps --quiet) true");
+    assert!(!answers_its_host(home));
+    home.sh("docker exec $(docker ps --quiet) sh -c 'echo fenced >>/data/rows; sync'");
 
     wait_for_problem(&site.hosts[1], "writes-set-aside", true);
 
@@ -293,7 +303,7 @@ fn container_of_a_home_without_agent_and_network_halts_before_the_standby_starts
     let other = &site.hosts[1];
     let id = find_point(other, "set-aside")["id"].as_str().unwrap().to_owned();
     run(other, "/root", &["volume", "restore", "shop_data", "--point", &id, "--to", "lost"]).unwrap();
-    assert_eq!(other.sh("cat lost/rows"), "one\nunsent");
+    assert_eq!(other.sh("cat lost/rows"), "one\nunsent\nfenced");
     assert_eq!(list_containers(home), "");
     wait_for_page(&site, "one");
 }
@@ -315,7 +325,9 @@ fn crashed_agent_rebooting_switch_and_shutdown_lose_no_write() {
     (0..3).for_each(|host| site.set_link(host, false));
     inside(home, "shop/db", "echo three >>/data/rows");
     until_shown(home, &["ps"], "paused: its host lacks the lease");
-    until_shown(home, &["volume", "ls"], "its containers are frozen");
+    until_shown(home, &["volume", "ls"], "its containers answer no client");
+    let refusal = run(home, "/root", &["exec", "shop/db", "--", "true"]).unwrap_err();
+    assert!(refusal.contains("its container is paused"), "{refusal}");
     home.stop("agent", Signal::SIGKILL);
     home.start_agent();
     // The switch stays off for a minute.

@@ -169,6 +169,15 @@ fn whole_project_with_failover_fares_as_under_compose() {
     }
 }
 
+#[test]
+#[ignore = "takes two minutes"]
+fn small_project_with_failover_fares_as_under_compose_while_a_switch_reboots() {
+    if SHORT.can_run("small_project_with_failover_fares_as_under_compose_while_a_switch_reboots") {
+        let events = [Event::FirstStart, Event::SwitchReboot, Event::Calm];
+        compare_with_compose(SHORT, Runner::Failover, Init::from_env(), &events);
+    }
+}
+
 /// The control: a witness that notices nothing would make both sides equal.
 #[test]
 #[ignore = "nightly: tests the twin, not dunlin"]

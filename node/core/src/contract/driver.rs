@@ -11,8 +11,9 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, CheckOverrides, DriverKind, Epoch, FolderOwner, HealthCheck, HostAddresses, HostIps, Image, ImagePull,
-    Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, CheckOverrides, DriverKind, Epoch, FolderOwner, GroupId, HealthCheck, HostAddresses, HostIps, Image,
+    ImagePull, Port, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceName, StopPolicy, VolumeName,
+    Workload,
 };
 use dunlin_gossip::time::{Duration, Instant};
 
@@ -60,6 +61,9 @@ pub enum DriverCommand {
         alloc: AllocId,
         /// The new expiry, on the host's clock.
         until: Instant,
+        /// The group inside which a container may run on, with its network fenced, once the lease of its data has
+        /// expired. None if the container has to be frozen then.
+        group: Option<GroupId>,
     },
     /// Gives a running container a lease, or takes that away. The driver replies `Guarded`, unless the run has ended.
     /// Repeating it is harmless.
@@ -465,7 +469,7 @@ pub enum DriverEvent {
         /// Whether the container has a lease now. The error is one line for people.
         outcome: Result<bool, String>,
     },
-    /// A container is frozen because its lease has expired, or runs again. A pause is reported each second. Only
+    /// A container is paused because its lease has expired, or runs again. A pause is reported each second. Only
     /// `Resume` ends it: a stop or the loss of its lease kills the container.
     Paused {
         /// The allocation.

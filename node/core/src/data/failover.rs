@@ -6,10 +6,10 @@
 //! **A home that is cut off never writes after its standby has started.**
 //!
 //! 1. The home writes `Armed` only once each container has a guard (`home`). It dismisses the guards only after `Off`.
-//! 2. A guard freezes its container when the home's lease expires, without the agent (`guards`).
+//! 2. A guard pauses its container when the home's lease expires, without the agent (`guards`).
 //! 3. The home's lease expires before a majority can grant the standby's ([`terms`](crate::lease::terms)).
 //! 4. The standby promotes its copy only once a majority has `Taken` on disk, under that lease (`takeover`).
-//! 5. The home starts or thaws a container only once its own value is chosen under its present lease
+//! 5. The home starts or resumes a container only once its own value is chosen under its present lease
 //!    ([`Failover::allows_start`]). It has to read a majority to write that value, and so it finds `Taken`.
 //!
 //! `invariants` asserts the writes of the record, the deadlines and the starts.
@@ -329,7 +329,7 @@ impl Failover {
             || !guarded.map(|(id, _)| id).chain(bound.map(|(id, _)| id)).all(is_safe)
     }
 
-    /// True if the failover of its data lets an allocation start or thaw now.
+    /// True if the failover of its data lets an allocation start or resume now.
     ///
     /// The lease alone is not enough, because the standby may have held it in between, and taken over. A value that
     /// this node has written and got chosen under its present lease proves that no takeover was chosen before.
@@ -387,6 +387,11 @@ impl Failover {
             return None;
         }
         guards::find_deadline(&self.duties, situation.tenures, &own.reach(situation.cluster.view))
+    }
+
+    /// The group inside which a container may run on without the lease. None if it has to be frozen then.
+    pub(crate) fn find_fence_group(&self, view: &View, own: &OwnAllocation) -> Option<GroupId> {
+        guards::find_fence_group(&self.duties, view, own)
     }
 
     /// Takes each group as far as it can go now. Returns none if no update is due. `durable` is the newest write that
@@ -458,7 +463,7 @@ impl Failover {
         }
         self.leaving_peers.answer(situation, self.duties.keys().copied(), self.departure.as_ref(), &mut effects);
 
-        // Thaws come last, because a container that is fenced in this update has to die frozen.
+        // Pauses end last, because a container that is stopped in this update has to die in its pause.
         self.resume_paused(situation, &mut effects);
         self.due = due;
         Some(effects)

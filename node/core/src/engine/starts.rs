@@ -104,7 +104,8 @@ impl Node {
     /// Tells the driver the present deadline of an allocation's leases.
     pub(super) fn extend_lease(&self, id: AllocId, now: Instant, out: &mut Outputs) {
         if let Some(until) = self.lease_end(id, now) {
-            out.push(Output::Driver(DriverCommand::Extend { alloc: id, until }));
+            let group = self.owned.get(&id).and_then(|own| self.failover.find_fence_group(&self.view, own));
+            out.push(Output::Driver(DriverCommand::Extend { alloc: id, until, group }));
         }
     }
 

@@ -28,7 +28,7 @@ use crate::view::processors::warn_of_other_processor;
 pub(super) const OUTVOTED: &str =
     "this node reaches no majority; if the other hosts are up, one of them may be using the data";
 /// The further note on such data at its home.
-const PAUSED: &str = "without a majority its containers are frozen, which can end a read or a write early";
+const PAUSED: &str = "without a majority its containers answer no client";
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

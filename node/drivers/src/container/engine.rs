@@ -137,6 +137,7 @@ pub(crate) struct Engine {
     pub(crate) networks: Networks,
     pub(super) clients: WaitingClients,
     pub(crate) watches: Watches,
+    pub(crate) pauses: super::pauses::Pauses,
     /// Signals that a container has been set aside.
     set_aside: tokio::sync::Notify,
 }
@@ -241,6 +242,7 @@ impl Engine {
             networks: Networks::default(),
             clients: WaitingClients::default(),
             watches: Watches::default(),
+            pauses: super::pauses::Pauses::default(),
             set_aside: tokio::sync::Notify::new(),
         }
     }

@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use dunlin_core::contract::StartFailure;
 use dunlin_core::lease::terms::{HELD, KILL};
+use dunlin_gossip::model::GroupId;
 use dunlin_gossip::time::Instant;
 use dunlin_host::clock;
 use futures_util::future::join_all;
@@ -19,8 +20,10 @@ use nix::unistd::Pid;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, sleep_until, timeout};
 
+use super::pauses::Permit;
 use crate::blocking::blocking;
 use crate::files::make_private;
+use crate::keeper::fencer::LEAK;
 use crate::keeper::guard::{GUARD, GuardSpec};
 use crate::keeper::proto::{Reply, Request, Status};
 use crate::keeper::{reap, record};
@@ -47,6 +50,8 @@ pub(crate) struct Guards {
 #[derive(Debug)]
 pub(crate) struct Lease {
     until: Instant,
+    /// The group inside which the guard may fence the container.
+    group: Option<GroupId>,
     /// None before the guard has started and after it is gone.
     guard: Option<Link>,
     /// Set while the guard has paused the container: when to report that next.
@@ -106,6 +111,7 @@ impl Guards {
             Ok(mut guard) => match timeout(REPLY_TIMEOUT, guard.next()).await {
                 Ok(Some(Reply::Status(_))) => {
                     lease.guard = Some(guard);
+                    lease.send_extension().await;
                     return Ok(());
                 }
                 Ok(Some(Reply::Failed(text))) => text,
@@ -116,22 +122,41 @@ impl Guards {
         Err(StartFailure::Other(failure))
     }
 
-    /// Connects to a container's guard and returns the lease. None unless the guard is alive and sees the container.
+    /// Connects to a container's guard and returns the lease. None unless the guard is alive, and sees the container or
+    /// has paused it.
     pub(crate) async fn find(&self, container: &str) -> Option<Lease> {
         let mut guard = Link::connect(&self.root.join(container)).await.ok()?;
         match timeout(REPLY_TIMEOUT, guard.next()).await.ok()?? {
-            Reply::Status(Status { pid: 1.., lease: Some(until), is_paused, .. }) => {
+            Reply::Status(Status { pid, lease: Some(until), is_paused, .. }) if pid > 0 || is_paused => {
                 let report_at = is_paused.then(tokio::time::Instant::now);
-                Some(Lease { until: Instant::from_nanos(until), guard: Some(guard), report_at })
+                Some(Lease { guard: Some(guard), report_at, ..Lease::new(Instant::from_nanos(until)) })
             }
             Reply::Status(_) | Reply::Exited(_) | Reply::Failed(_) => None,
         }
     }
 
+    /// True if a container is paused, or has exited in its pause.
+    pub(crate) async fn has_paused(&self, container: &str) -> bool {
+        self.find(container).await.is_some_and(|lease| lease.report_at.is_some())
+    }
+
+    /// Logs why a guard cannot fence its container, if the guard has left a reason.
+    pub(crate) fn log_leak(&self, container: &str) {
+        let dir = self.root.join(container);
+        let container = container.to_owned();
+        tokio::task::spawn_blocking(move || {
+            if let Ok(Some(leak)) = record::read::<String>(&dir, LEAK)
+                && fs::remove_file(dir.join(LEAK)).is_ok()
+            {
+                tracing::warn!(container, "a container is frozen instead of fenced: {leak}");
+            }
+        });
+    }
+
     /// Ends a guard that has outlived its container's last run. It would kill the next one.
     pub(crate) async fn end_leftover(&self, container: &str) {
         if let Ok(guard) = Link::connect(&self.root.join(container)).await {
-            Lease { until: clock::now(), guard: Some(guard), report_at: None }.release().await;
+            Lease { guard: Some(guard), ..Lease::new(clock::now()) }.release().await;
         }
     }
 
@@ -159,12 +184,20 @@ impl Guards {
 
 impl Lease {
     pub(crate) const fn new(until: Instant) -> Self {
-        Self { until, guard: None, report_at: None }
+        Self { until, group: None, guard: None, report_at: None }
     }
 
     /// True if the guard has paused the container, or is about to.
     pub(crate) fn has_lapsed(&self) -> bool {
         self.report_at.is_some() || self.until <= clock::now()
+    }
+
+    pub(crate) const fn group(&self) -> Option<GroupId> {
+        self.group
+    }
+
+    pub(crate) fn permit(&self) -> Permit {
+        Permit::Until(if self.report_at.is_some() { Instant::ZERO } else { self.until })
     }
 
     /// Ends a pause. The guard reports if it has done so.
@@ -175,12 +208,20 @@ impl Lease {
         }
     }
 
-    /// Extends the lease to `until`. It is never shortened.
-    pub(crate) async fn extend(&mut self, until: Instant) {
+    /// Extends the lease to `until`, unless its guard has enforced its end. It is never shortened.
+    pub(crate) async fn extend(&mut self, until: Instant, group: Option<GroupId>) {
+        if self.guard.is_some() && self.has_lapsed() {
+            return;
+        }
         self.until = self.until.max(until);
+        self.group = group;
+        self.send_extension().await;
+    }
+
+    async fn send_extension(&mut self) {
         if let Some(guard) = &mut self.guard {
             // An unreachable guard kills the container at the last expiry time that it received.
-            let _reached = guard.send(Request::Extend { until: self.until.as_nanos() }).await;
+            let _reached = guard.send(Request::Extend { until: self.until.as_nanos(), group: self.group }).await;
         }
     }
 

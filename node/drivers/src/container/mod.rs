@@ -27,6 +27,7 @@ pub(crate) mod offers;
 pub(crate) mod old_data;
 mod operations;
 pub(crate) mod options;
+pub(crate) mod pauses;
 pub(crate) mod peers;
 mod renamed;
 pub(crate) mod report;

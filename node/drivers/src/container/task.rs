@@ -31,7 +31,9 @@ use super::engine::{ContainerInfo, Engine, RETRY_PAUSE, State};
 use super::guard::{self, GuardNews, Guards};
 use super::hooks;
 use super::main_process::ProcessWatch;
+use super::pauses::Permit;
 use super::saved;
+use crate::keeper::guard::RESTART_WINDOW;
 use crate::keeper::record;
 use crate::{End, TaskCommand};
 
@@ -116,6 +118,9 @@ impl ContainerTask {
                 Ok(Err(_)) | Err(_) => (found.state == State::Created || is_older).then_some(Exit::Lost),
             },
         };
+        // An exit behind the fence has to wait for the end of the pause, so its run counts as running.
+        let is_held = exit.is_some_and(|exit| exit != Exit::Lost) && self.guards.has_paused(&found.id).await;
+        let exit = if is_held { None } else { exit };
         self.needs_guard = self.engine.was_guarded(alloc).await;
         match exit {
             Some(exit) => {
@@ -150,7 +155,18 @@ impl ContainerTask {
         let options = self.engine.load_options(self.alloc).await;
         let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options), None);
         let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
-        let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns };
+        let mut live = Live {
+            attempt,
+            id,
+            stack,
+            stop: None,
+            lease,
+            has_held_success: false,
+            may_be_done,
+            options,
+            process,
+            _dns,
+        };
         if is_unguarded {
             live.kill_unguarded().await;
         }
@@ -167,26 +183,33 @@ impl ContainerTask {
                 && let Some(end) = self.end.take()
                 && self.finish(end).await
             {
+                self.engine.pauses.forget(self.alloc);
                 if retire(self.alloc, &commands) {
                     return;
                 }
                 self.last = None;
                 self.watch_ended();
             }
+            self.publish_permit();
             let wake = match &mut self.live {
                 None => match commands.recv().await {
                     Some(command) => Wake::Command(command),
                     None => return,
                 },
+                // The writes of the run may be set aside, so its success would be a false result.
+                Some(live) if live.has_held_success && (live.stop.is_some() || live.lease.is_none()) => {
+                    Wake::Exited(Exit::Signal(libc::SIGKILL))
+                }
                 Some(live) => {
+                    let is_running = !live.has_held_success;
                     let deadline = live.deadline();
                     let may_restart = live.may_restart();
                     let exit =
                         self.engine.wait_for_final_exit(self.alloc, &live.id, may_restart, &mut self.unconfirmed_exit);
                     tokio::select! {
                         biased;
-                        exit = exit => Wake::Exited(exit),
-                        () = live.process.wait_until_lost() => Wake::Exited(Exit::Lost),
+                        exit = exit, if is_running => Wake::Exited(exit),
+                        () = live.process.wait_until_lost(), if is_running => Wake::Exited(Exit::Lost),
                         command = commands.recv() => match command {
                             Some(command) => Wake::Command(command),
                             None => return,
@@ -198,12 +221,12 @@ impl ContainerTask {
                 }
             };
             match wake {
-                Wake::Exited(exit) => self.on_exit(exit).await,
+                Wake::Exited(exit) => self.hold_or_report_exit(exit).await,
                 Wake::Command(TaskCommand::Start(spec)) => self.start(*spec, &mut commands).await,
                 Wake::Command(TaskCommand::Stop(policy)) => self.stop(&policy).await,
-                Wake::Command(TaskCommand::Extend(until)) => {
+                Wake::Command(TaskCommand::Extend { until, group }) => {
                     if let Some(Live { lease: Some(lease), .. }) = &mut self.live {
-                        lease.extend(until).await;
+                        lease.extend(until, group).await;
                     }
                 }
                 Wake::Command(TaskCommand::Guard { attempt, until }) => self.set_guard(attempt, until).await,
@@ -261,9 +284,14 @@ impl ContainerTask {
                 }
             }
             (None, _) => {
+                self.engine.pauses.set(alloc, Permit::Unlimited);
                 self.engine.save_stopped(alloc, None).await;
                 let launched = self.launch_with_retry(&spec, commands).await;
-                self.engine.finish_start(alloc, matches!(launched, Ok(Some(_)))).await;
+                let has_started = matches!(launched, Ok(Some(_)));
+                self.engine.finish_start(alloc, has_started).await;
+                if !has_started {
+                    self.engine.pauses.end_run(alloc);
+                }
                 match launched {
                     Ok(Some(live)) => {
                         self.live = Some(live);
@@ -328,7 +356,8 @@ impl ContainerTask {
     }
 
     async fn on_exit(&mut self, exit: Exit) {
-        let Some(mut live) = self.live.take() else { return };
+        let Some(live) = self.live.take() else { return };
+        self.engine.pauses.end_run(self.alloc);
         let exit = match exit != Exit::Lost && live.may_be_done && live.stop.is_none() {
             true => self.verify_exit(&live.id, exit, live.process.needs_exit_code()).await,
             false if exit.is_kill() && live.stop.is_none() && self.is_out_of_memory(&live.id).await => {
@@ -346,11 +375,16 @@ impl ContainerTask {
             self.emit(DriverEvent::Written(Box::new(written))).await;
         }
         self.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
-        // `docker restart` may be about to start a paused container again. Its guard kills it then, and exits later.
         let has_died_in_pause = live.may_be_paused() && live.stop.is_none();
-        if !has_died_in_pause && let Some(lease) = &mut live.lease {
-            lease.release().await;
+        let Some(mut lease) = live.lease else { return };
+        if !has_died_in_pause {
+            return lease.release().await;
         }
+        // `docker restart` may be about to start a paused container again, which its guard then has to kill.
+        tokio::spawn(async move {
+            sleep(RESTART_WINDOW).await;
+            lease.release().await;
+        });
     }
 
     /// True if the engine reports in time that the kernel killed a container for lack of memory.

@@ -10,6 +10,8 @@
 //! will start nothing more. `Dismiss` makes the guard exit while the container runs on, unless the lease has ended.
 //! Only `Resume` ends a pause: an extension may stem from a lease that another host has held in between.
 //!
+//! A pause is a [fence](super::fencer) around the container's network, or a freeze where a fence would not hold.
+//!
 //! Its directory has a `guard` file ([`GuardSpec`]) instead of a keeper's records, and is removed when it exits.
 //!
 //! A guard never trusts a process id that it saw earlier, never exits on a signal that can be caught, and never exits
@@ -31,6 +33,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::control::Control;
+use super::fencer::Fencer;
 use super::lease::{self, LeaseWatchdog};
 use super::memory::release_memory;
 use super::pause::Pause;
@@ -49,7 +52,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LATE_START_WINDOW: Duration = Duration::from_secs(60);
 /// How long the guard outlives a container that has died in its pause. A paused container seems to hang, so the cause
 /// is often `docker restart`, whose start follows within a second or two.
-const RESTART_WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const RESTART_WINDOW: Duration = Duration::from_secs(10);
+/// How long the guard of a container that has exited behind its fence waits for an agent. Only the guard can tell an
+/// agent that the exit came after the lease's end.
+const EXIT_WINDOW: Duration = Duration::from_hours(24);
+/// How often the guard checks for a start in that time, once the [`RESTART_WINDOW`] is over.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The container to guard, and its lease.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -77,6 +85,7 @@ struct Guard {
     watchdog: LeaseWatchdog,
     /// Shared with the watchdog. The lease changes only under this lock.
     pause: Arc<Mutex<Pause>>,
+    fencer: Fencer,
     /// A process of the container, looked up whenever a client connects.
     main: Option<Identity>,
     /// True if the engine will start nothing more: the guard has seen a process, or an agent sent `Kill`.
@@ -119,6 +128,7 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     }
     // The engine may have a helper in the frozen group.
     *guard.pause.lock() = Pause::Impossible;
+    guard.fencer.finish(guard.watchdog.is_expired());
     fs::remove_dir_all(dir)
 }
 
@@ -129,25 +139,36 @@ fn check_spec(spec: &GuardSpec) -> Result<(), String> {
     if spec.lease <= lease::now() { Err("its lease was over before it could start".to_owned()) } else { Ok(()) }
 }
 
+fn choose_poll_interval(pause: &Pause) -> Duration {
+    if pause.time_since_exit() > Some(RESTART_WINDOW) { SLOW_POLL_INTERVAL } else { POLL_INTERVAL }
+}
+
 impl Guard {
     fn start(spec: GuardSpec, control: Control) -> io::Result<Self> {
         let pause = Arc::new(Mutex::new(if spec.pauses { Pause::Possible(None) } else { Pause::Impossible }));
         let container = spec.container.clone();
         let shared = Arc::clone(&pause);
+        let fencer = Fencer::default();
+        let shared_fencer = fencer.clone();
         let watchdog = LeaseWatchdog::start_with(spec.lease, move |lease| {
             let mut pause = shared.lock();
             // The expiry is read again under the lock, because a `Resume` may have come since the watchdog woke.
-            let must_kill = lease.is_expired() && !pause.enforce();
+            let must_kill = lease.is_expired() && !pause.enforce(shared_fencer.cover());
+            let interval = choose_poll_interval(&pause);
             drop(pause);
             if !(must_kill && kill_container(&container)) {
-                std::thread::sleep(POLL_INTERVAL);
+                std::thread::sleep(interval);
             }
         })?;
+        if spec.pauses {
+            fencer.start(spec.container.clone(), watchdog.clone())?;
+        }
         Ok(Self {
             container: spec.container,
             control,
             watchdog,
             pause,
+            fencer,
             main: None,
             is_engine_done: false,
             is_stopping: false,
@@ -187,7 +208,7 @@ impl Guard {
         if !self.is_stopping && !self.watchdog.is_expired() {
             return self.is_dismissed;
         }
-        if !self.is_stopping && !self.is_dismissed && self.pause.lock().enforce() {
+        if !self.is_stopping && !self.is_dismissed && self.pause.lock().enforce(self.fencer.cover()) {
             return false;
         }
         if kill_container(&self.container) {
@@ -196,6 +217,10 @@ impl Guard {
             return false;
         }
         if self.is_paused() && !self.is_stopping && !self.is_dismissed {
+            let time_since_exit = self.pause.lock().time_since_exit();
+            if let Some(time) = time_since_exit {
+                return time >= EXIT_WINDOW;
+            }
             // The engine may have a helper in the frozen group.
             *self.pause.lock() = Pause::Impossible;
             return self.died_at.get_or_insert_with(Instant::now).elapsed() >= RESTART_WINDOW;
@@ -218,6 +243,7 @@ impl Guard {
         }
         for (client, request) in self.control.read_requests() {
             self.handle_request(request);
+            self.fencer.lift_if_extended(&self.watchdog);
             let status = self.status();
             self.control.reply(client, &status);
         }
@@ -229,7 +255,7 @@ impl Guard {
         let mut pause = self.pause.lock();
         match request {
             // The agent has confirmed that no takeover was chosen. A request that was delayed beyond its own deadline
-            // proves that no longer, so it thaws nothing.
+            // proves that no longer, so it ends no pause.
             Request::Resume { until } => {
                 if until > lease::now() && !self.is_stopping && !self.is_dismissed && pause.end() {
                     self.watchdog.renew(until);
@@ -239,7 +265,10 @@ impl Guard {
             Request::Stop { .. } => self.is_stopping = true,
             Request::Kill => (self.is_stopping, self.is_engine_done) = (true, true),
             // The deadline is absolute, so a late request cannot prolong the lease.
-            Request::Extend { until } => self.watchdog.extend(until),
+            Request::Extend { until, group } => {
+                self.fencer.set_group(group);
+                self.watchdog.extend(until);
+            }
             Request::Dismiss => self.is_dismissed = true,
         }
     }
@@ -250,7 +279,8 @@ impl Guard {
         fds.extend(self.control.clients.iter().map(|client| PollFd::new(client.stream.as_fd(), PollFlags::POLLIN)));
         // This timeout does not count time in which the host is suspended. The watchdog does.
         let left = Duration::from_nanos(self.watchdog.until().saturating_sub(lease::now()));
-        let time_limit = if self.is_stopping { POLL_INTERVAL } else { left.max(POLL_INTERVAL) };
+        let time_limit =
+            if self.is_stopping { POLL_INTERVAL } else { left.max(choose_poll_interval(&self.pause.lock())) };
         match poll(&mut fds, PollTimeout::try_from(time_limit).unwrap_or(PollTimeout::MAX)) {
             Ok(_) | Err(Errno::EINTR) => Ok(fds.first().and_then(PollFd::any).unwrap_or(true)),
             Err(error) => Err(error.into()),

@@ -17,10 +17,10 @@ use super::reap::kill_descendants;
 /// How often the kill is repeated. A process that is just being forked escapes one round.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
 /// The thread's stack size, enough to scan `/proc`.
-const STACK: usize = 256 * 1024;
+pub(super) const STACK: usize = 256 * 1024;
 
-/// Enforces the expiry of one lease.
-#[derive(Debug)]
+/// Enforces the expiry of one lease. A clone refers to the same lease.
+#[derive(Clone, Debug)]
 pub(super) struct LeaseWatchdog {
     /// The expiry time, in nanoseconds of `CLOCK_BOOTTIME`.
     until: Arc<AtomicU64>,
@@ -38,7 +38,7 @@ impl LeaseWatchdog {
         let watched = Self { until: Arc::clone(&until) };
         std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK).spawn(move || {
             loop {
-                wait(&watched.until);
+                wait(&watched.until, Duration::ZERO);
                 enforce(&watched);
                 std::thread::sleep(KILL_INTERVAL);
             }
@@ -63,6 +63,16 @@ impl LeaseWatchdog {
         self.until.load(Ordering::SeqCst)
     }
 
+    /// True if the lease expires within `lead`, or has expired.
+    pub(super) fn expires_within(&self, lead: Duration) -> bool {
+        Duration::from_nanos(self.until().saturating_sub(now())) <= lead
+    }
+
+    /// Sleeps until the lease expires within `lead`.
+    pub(super) fn wait_until_within(&self, lead: Duration) {
+        wait(&self.until, lead);
+    }
+
     /// True once the lease has expired.
     pub(super) fn is_expired(&self) -> bool {
         self.until() <= now()
@@ -74,10 +84,10 @@ pub(super) fn now() -> u64 {
     dunlin_host::clock::now().as_nanos()
 }
 
-/// Sleeps until the lease expires, including any extensions.
-fn wait(until: &AtomicU64) {
+/// Sleeps until `lead` before the lease expires, including any extensions.
+fn wait(until: &AtomicU64, lead: Duration) {
     loop {
-        let end = until.load(Ordering::SeqCst);
+        let end = until.load(Ordering::SeqCst).saturating_sub(lead.as_nanos() as u64);
         if end <= now() {
             return;
         }
@@ -100,7 +110,7 @@ mod tests {
     fn lease_expires_on_time_and_cannot_be_shortened() {
         let end = now() + 20_000_000;
         let until = AtomicU64::new(end);
-        wait(&until);
+        wait(&until, Duration::ZERO);
         assert!(now() >= end);
         let watchdog = LeaseWatchdog { until: Arc::new(AtomicU64::new(end + 3_600_000_000_000)) };
         watchdog.extend(end);

@@ -26,10 +26,12 @@
 //! descendant or wait for an agent. It exits when its workload has exited, and only then.
 
 mod control;
+pub(crate) mod fencer;
 pub(crate) mod freeze;
 pub(crate) mod freezer;
 pub(crate) mod guard;
 mod launch;
+mod leaks;
 mod lease;
 pub(crate) mod log;
 pub(crate) mod memory;

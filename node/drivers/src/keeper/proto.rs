@@ -12,6 +12,7 @@
 use std::marker::PhantomData;
 
 use dunlin_core::contract::Exit;
+use dunlin_gossip::model::GroupId;
 
 /// The version that this release speaks.
 pub(crate) const VERSION: u8 = 1;
@@ -38,10 +39,12 @@ pub(crate) enum Request {
     Extend {
         /// Nanoseconds of `CLOCK_BOOTTIME`.
         until: u64,
+        /// To a guard: the group inside which it may fence the container. None if it has to freeze the container.
+        group: Option<GroupId>,
     },
     /// To a guard: exit, and let the container run on.
     Dismiss,
-    /// To a guard: thaw the paused container, with a lease until this time.
+    /// To a guard: let the paused container continue, with a lease until this time.
     Resume {
         /// Nanoseconds of `CLOCK_BOOTTIME`.
         until: u64,
@@ -71,7 +74,7 @@ pub(crate) struct Status {
     /// When the lease expires, in nanoseconds of `CLOCK_BOOTTIME`. None if the workload has no lease, or the keeper's
     /// release does not support leases.
     pub(crate) lease: Option<u64>,
-    /// True if a guard has frozen its container, because the lease has expired.
+    /// True if a guard has fenced or frozen its container, because the lease has expired.
     pub(crate) is_paused: bool,
 }
 
@@ -136,7 +139,11 @@ impl Message for Request {
                 frame(out, 2, &body);
             }
             Self::Kill => frame(out, 3, &[]),
-            Self::Extend { until } => frame(out, 4, &until.to_be_bytes()),
+            Self::Extend { until, group } => {
+                let mut body = until.to_be_bytes().to_vec();
+                body.extend(group.iter().flat_map(|group| group.0.to_be_bytes()));
+                frame(out, 4, &body);
+            }
             Self::Dismiss => frame(out, 5, &[]),
             Self::Resume { until } => frame(out, 6, &until.to_be_bytes()),
         }
@@ -150,7 +157,10 @@ impl Message for Request {
                 Self::Stop { signal: i32::from_be_bytes(reader.take()?), grace_ms: u64::from_be_bytes(reader.take()?) }
             }
             3 => Self::Kill,
-            4 => Self::Extend { until: u64::from_be_bytes(reader.take()?) },
+            4 => Self::Extend {
+                until: u64::from_be_bytes(reader.take()?),
+                group: reader.take().ok().map(u64::from_be_bytes).map(GroupId),
+            },
             5 => Self::Dismiss,
             6 => Self::Resume { until: u64::from_be_bytes(reader.take()?) },
             _ => return Ok(None),
@@ -269,14 +279,21 @@ mod tests {
 
     #[test]
     fn requests_match_golden_bytes() {
-        let golden: [(Request, &[u8]); 6] = [
+        let golden: [(Request, &[u8]); 7] = [
             (Request::Status, &[1, 0, 0, 0, 1, 1]),
             (
                 Request::Stop { signal: 15, grace_ms: 10_000 },
                 &[1, 0, 0, 0, 13, 2, 0, 0, 0, 15, 0, 0, 0, 0, 0, 0, 0x27, 0x10],
             ),
             (Request::Kill, &[1, 0, 0, 0, 1, 3]),
-            (Request::Extend { until: 0x0102_0304_0506_0708 }, &[1, 0, 0, 0, 9, 4, 1, 2, 3, 4, 5, 6, 7, 8]),
+            (
+                Request::Extend { until: 0x0102_0304_0506_0708, group: None },
+                &[1, 0, 0, 0, 9, 4, 1, 2, 3, 4, 5, 6, 7, 8],
+            ),
+            (
+                Request::Extend { until: 9, group: Some(GroupId(7)) },
+                &[1, 0, 0, 0, 17, 4, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7],
+            ),
             (Request::Dismiss, &[1, 0, 0, 0, 1, 5]),
             (Request::Resume { until: 9 }, &[1, 0, 0, 0, 9, 6, 0, 0, 0, 0, 0, 0, 0, 9]),
         ];

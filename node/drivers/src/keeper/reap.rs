@@ -18,7 +18,7 @@ use crate::cgroup;
 /// The environment variable that marks every process of an allocation.
 pub(crate) const ALLOC_VARIABLE: &str = "DUNLIN_ALLOC";
 
-fn processes() -> impl Iterator<Item = u32> {
+pub(super) fn processes() -> impl Iterator<Item = u32> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
@@ -204,7 +204,7 @@ mod tests {
         fs::create_dir_all(&thread).unwrap();
         fs::write(dir.path().join("cgroup"), "4:memory:/\n").unwrap();
         fs::write(thread.join("cgroup"), "4:memory:/docker/0f\n").unwrap();
-        let stat = ProcStat { state: b'Z', parent: 4, threads: 2, start: 4242 };
+        let stat = ProcStat { state: b'Z', parent: 4, is_exiting: false, threads: 2, start: 4242 };
         assert!(is_in_cgroup(dir.path(), stat, "0f"));
         assert!(!is_in_cgroup(dir.path(), stat, "1f"));
     }

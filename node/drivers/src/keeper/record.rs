@@ -157,6 +157,8 @@ pub(crate) struct ProcStat {
     pub(crate) state: u8,
     /// The parent's process id.
     pub(crate) parent: u32,
+    /// True once the main thread has begun to exit.
+    pub(crate) is_exiting: bool,
     /// The number of threads. An exited main thread is counted until all others have exited.
     pub(crate) threads: u32,
     /// The start time, in kernel ticks since boot.
@@ -186,6 +188,7 @@ impl ProcStat {
         Some(Self {
             state: *fields.first()?.as_bytes().first()?,
             parent: fields.get(1)?.parse().ok()?,
+            is_exiting: fields.get(6)?.parse::<u32>().ok()? & libc::PF_EXITING as u32 != 0,
             threads: fields.get(17)?.parse().ok()?,
             start: fields.get(19)?.parse().ok()?,
         })
@@ -229,14 +232,17 @@ mod tests {
     #[test]
     fn stat_parses_process_name_with_parentheses() {
         let text = b"7 (a) b ) S 4 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4242 0 0";
-        assert_eq!(ProcStat::parse(text), Some(ProcStat { state: b'S', parent: 4, threads: 1, start: 4242 }));
+        assert_eq!(
+            ProcStat::parse(text),
+            Some(ProcStat { state: b'S', parent: 4, is_exiting: false, threads: 1, start: 4242 })
+        );
         assert_eq!(ProcStat::parse(b"7 (cut"), None);
         assert_eq!(ProcStat::parse(b"7 (cut) S 4"), None);
     }
 
     #[test]
     fn process_is_dead_only_after_its_last_thread_exits() {
-        let stat = |state, threads| ProcStat { state, parent: 4, threads, start: 4242 };
+        let stat = |state, threads| ProcStat { state, parent: 4, is_exiting: false, threads, start: 4242 };
         assert!(stat(b'Z', 1).is_dead() && stat(b'X', 0).is_dead());
         assert!(!stat(b'Z', 2).is_dead(), "only the main thread has exited");
         assert!(!stat(b'D', 1).is_dead());

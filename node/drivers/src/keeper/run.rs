@@ -347,7 +347,7 @@ impl Keeper {
                 Request::Status | Request::Dismiss | Request::Resume { .. } => {}
                 Request::Stop { signal, grace_ms } => self.stop(signal, grace_ms),
                 Request::Kill => self.stop(Signal::SIGKILL as i32, 0),
-                Request::Extend { until } => {
+                Request::Extend { until, .. } => {
                     if let Some(watchdog) = &self.watchdog {
                         watchdog.extend(until);
                     }

@@ -246,10 +246,10 @@ impl Runner {
                 let signal = signal::number(&policy.signal).unwrap_or(libc::SIGTERM);
                 self.stop(Request::Stop { signal, grace_ms }, grace).await;
             }
-            TaskCommand::Extend(until) => {
+            TaskCommand::Extend { until, .. } => {
                 // An unreachable keeper kills the workload at the last expiry time that it received.
                 if let Some(live) = self.live.as_mut() {
-                    let _reached = live.send(Request::Extend { until: until.as_nanos() }).await;
+                    let _reached = live.send(Request::Extend { until: until.as_nanos(), group: None }).await;
                 }
             }
             // A process mounts no data.

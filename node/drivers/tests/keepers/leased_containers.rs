@@ -5,12 +5,13 @@ use std::fs::File;
 use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_gossip::model::{ContainerOption, GroupId, HostPath, Mount, MountSource, Workload};
 use dunlin_host::clock;
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;
@@ -28,6 +29,9 @@ pub(crate) const TESTS: &[(&str, fn())] = &[
     ("container_is_killed_when_guard_dies", || block_on(container_is_killed_when_guard_dies())),
     ("running_container_gets_and_loses_a_guard", || block_on(running_container_gets_and_loses_a_guard())),
     ("restart_keeps_the_guard_and_ends_no_pause", || block_on(restart_keeps_the_guard_and_ends_no_pause())),
+    ("exit_behind_the_fence_counts_after_a_resume", || block_on(exit_behind_the_fence_counts_after_a_resume())),
+    ("exit_behind_the_fence_is_a_kill_after_a_stop", || block_on(exit_behind_the_fence_is_a_kill_after_a_stop())),
+    ("container_with_a_socket_in_a_mount_is_frozen", || block_on(container_with_a_socket_in_a_mount_is_frozen())),
     ("ended_container_is_killed_if_a_user_starts_it", || block_on(ended_container_is_killed_if_a_user_starts_it())),
     ("guard_exits_with_its_container", || block_on(guard_exits_with_its_container())),
     ("unguardable_container_does_not_run", || block_on(unguardable_container_does_not_run())),
@@ -85,8 +89,8 @@ async fn expired_lease_kills_container_without_agent() {
     let restarts = docker(&["inspect", "--format", "{{.HostConfig.RestartPolicy.Name}}", &id]).unwrap();
     assert!(["", "no"].contains(&restarts.as_str()), "the engine must not restart it: {restarts}");
     let alloc = host.alloc();
-    host.drivers.command(DriverCommand::Extend { alloc, until });
-    host.drivers.command(DriverCommand::Extend { alloc, until: until - Duration::from_secs(5) });
+    host.drivers.command(DriverCommand::Extend { alloc, until, group: None });
+    host.drivers.command(DriverCommand::Extend { alloc, until: until - Duration::from_secs(5), group: None });
     host = host.restart(async || assert_eq!(docker(&["wait", &id]).unwrap(), "137")).await;
     assert!(clock::now() >= until, "the later expiry wins");
     assert_eq!(host.adopted().await[0].exit, Some(Exit::Code(137)));
@@ -111,7 +115,7 @@ async fn running_container_gets_and_loses_a_guard() {
     assert_eq!(host.event().await, DriverEvent::Guarded { alloc, attempt: 1, outcome: Ok(true) });
     let paused = DriverEvent::Paused { alloc, attempt: 1, is_paused: true };
     assert_eq!(host.event().await, paused);
-    host.drivers.command(DriverCommand::Extend { alloc, until: clock::now() + HOUR });
+    host.drivers.command(DriverCommand::Extend { alloc, until: clock::now() + HOUR, group: None });
     assert_eq!(host.event().await, paused, "an extension ends no pause");
 
     host.drivers.command(DriverCommand::Guard { alloc, attempt: 1, until: None });
@@ -140,6 +144,87 @@ async fn restart_keeps_the_guard_and_ends_no_pause() {
         wait_until_stopped(&id).await;
     };
     host = host.restart(without_agent).await;
+    no_guards(host.dir.path()).await;
+}
+
+/// Exits with 0 once its file `/end` exists.
+const WAITS_FOR_FILE: &str = "until [ -e /end ]; do sleep 0.05; done";
+
+/// Starts a container that may be fenced, and returns its id once the lease has expired.
+async fn run_until_paused(host: &mut Host, spec: StartSpec) -> String {
+    host.run(StartSpec { may_be_done: true, ..spec }).await;
+    let alloc = host.alloc();
+    let until = clock::now() + Duration::from_secs(8);
+    host.drivers.command(DriverCommand::Guard { alloc, attempt: 1, until: Some(until) });
+    host.drivers.command(DriverCommand::Extend { alloc, until, group: Some(GroupId(7)) });
+    assert_eq!(host.event().await, DriverEvent::Guarded { alloc, attempt: 1, outcome: Ok(true) });
+    assert_eq!(host.event().await, DriverEvent::Paused { alloc, attempt: 1, is_paused: true });
+    host.containers().remove(0)
+}
+
+/// Lets a fenced container exit while no agent runs. Returns once the next agent has reported its pause.
+async fn exit_behind_the_fence(image: &str) -> Host {
+    let mut host = host(ENGINE).await;
+    let spec = host.spec(1, image, WAITS_FOR_FILE);
+    let id = run_until_paused(&mut host, spec).await;
+    let without_agent = async || {
+        // The command dies with the container.
+        let _may_be_killed = docker(&["exec", &id, "sh", "-c", ": >/end"]);
+        wait_until_stopped(&id).await;
+    };
+    host = host.restart(without_agent).await;
+    assert_eq!(host.adopted().await[0].exit, None);
+    // The second report comes after the driver has seen the exit.
+    for _ in 0..2 {
+        assert_eq!(host.event().await, DriverEvent::Paused { alloc: host.alloc(), attempt: 1, is_paused: true });
+    }
+    host
+}
+
+async fn exit_behind_the_fence_counts_after_a_resume() {
+    let Some(image) = image("exit_behind_the_fence_counts_after_a_resume", &[]) else { return };
+    let mut host = exit_behind_the_fence(&image.name).await;
+    let alloc = host.alloc();
+    // The core answers each report of a pause.
+    loop {
+        host.drivers.command(DriverCommand::Resume { alloc, attempt: 1, until: clock::now() + HOUR });
+        if host.event().await == (DriverEvent::Paused { alloc, attempt: 1, is_paused: false }) {
+            break;
+        }
+    }
+    assert_eq!(host.exit(1).await, Exit::Code(0));
+    no_guards(host.dir.path()).await;
+}
+
+async fn exit_behind_the_fence_is_a_kill_after_a_stop() {
+    let Some(image) = image("exit_behind_the_fence_is_a_kill_after_a_stop", &[]) else { return };
+    let mut host = exit_behind_the_fence(&image.name).await;
+    host.stop("SIGTERM", TIMEOUT);
+    let exit = loop {
+        if let DriverEvent::Exited { exit, .. } = host.event().await {
+            break exit;
+        }
+    };
+    assert!(exit.is_kill(), "{exit:?}");
+    no_guards(host.dir.path()).await;
+}
+
+async fn container_with_a_socket_in_a_mount_is_frozen() {
+    let Some(image) = image("container_with_a_socket_in_a_mount_is_frozen", &[]) else { return };
+    let mut host = host(ENGINE).await;
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::create_dir(folder.path().join("run")).unwrap();
+    let _server = UnixListener::bind(folder.path().join("run/app.sock")).unwrap();
+    let mut spec = host.spec(1, &image.name, WAITS_FOR_FILE);
+    let source = MountSource::Host(HostPath { path: folder.path().display().to_string(), ..HostPath::default() });
+    let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
+    container.options =
+        vec![ContainerOption::Mounts(vec![Mount { target: "/my data".into(), read_only: true, source }])];
+    let id = run_until_paused(&mut host, spec).await;
+
+    let pid = docker(&["inspect", "--format", "{{.State.Pid}}", &id]).unwrap().parse().unwrap();
+    assert!(dunlin_data::ControlGroup::find(pid, &id).unwrap().is_freeze_requested().unwrap());
+    host.stop("SIGKILL", TIMEOUT);
     no_guards(host.dir.path()).await;
 }
 
@@ -267,7 +352,7 @@ async fn lease_is_extended_while_engine_hangs() {
     let until = clock::now() + HOUR;
     proxy.hang(true);
     host.start(leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::ZERO));
-    host.drivers.command(DriverCommand::Extend { alloc, until });
+    host.drivers.command(DriverCommand::Extend { alloc, until, group: None });
     proxy.hang(false);
     assert_eq!(host.event().await, DriverEvent::Started { alloc, attempt: 1, instance: None }, "its lease is not over");
 
@@ -275,7 +360,7 @@ async fn lease_is_extended_while_engine_hangs() {
     let later = until + HOUR;
     proxy.hang(true);
     host.stop("SIGTERM", TIMEOUT);
-    host.drivers.command(DriverCommand::Extend { alloc, until: later });
+    host.drivers.command(DriverCommand::Extend { alloc, until: later, group: None });
     // Shorter than the 30 s timeout of an engine call.
     let patience = Duration::from_secs(20);
     until_true("its guard to hear of it", patience, async || lease(&guard) == later.as_nanos()).await;

@@ -691,8 +691,8 @@ async fn expired_lease_kills_workload() {
     assert_matches!(host.event().await, DriverEvent::Started { .. });
     host.wait_for_log("stray ").await;
     let log = host.log(None).await;
-    host.drivers.command(DriverCommand::Extend { alloc: alloc(), until });
-    host.drivers.command(DriverCommand::Extend { alloc: alloc(), until: until - Duration::from_secs(3) });
+    host.drivers.command(DriverCommand::Extend { alloc: alloc(), until, group: None });
+    host.drivers.command(DriverCommand::Extend { alloc: alloc(), until: until - Duration::from_secs(3), group: None });
     assert_eq!(host.exit(1).await, Exit::Signal(9));
     assert!(dunlin_host::clock::now() >= until, "the later expiry wins");
     assert!(!runs(&pid_in(&log, "me")) && !runs(&pid_in(&log, "stray")));

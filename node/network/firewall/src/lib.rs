@@ -6,8 +6,10 @@
 //! traffic. `bridges` sends the frames of dunlin's bridges through the rules, and `engine_rules` watches the engine's
 //! own rules. `vxlan` keeps the device through which cluster ports reach other hosts, and `reroute` keeps connections
 //! that change their entry host. `foreign` reads the rules of other programs, and `bans` copies their bans.
+//! A [`Fence`] cuts one container off, and needs no plan.
 //!
-//! All calls block, and act in the network namespace of the calling thread. The rules outlive the process.
+//! All calls block, and act in the network namespace of the calling thread. All rules but those of a fence outlive the
+//! process.
 
 mod bans;
 mod bridges;
@@ -15,6 +17,7 @@ mod config;
 mod diagnose;
 mod engine_rules;
 mod error;
+mod fence;
 mod firewall;
 mod firewalld;
 mod flows;
@@ -37,6 +40,7 @@ pub use config::Config;
 pub use diagnose::{Culprit, Finding, Traffic, diagnose, diagnose_port};
 pub use engine_rules::EngineRules;
 pub use error::Error;
+pub use fence::{BridgePort, Fence, FenceError, find_bridge_ports};
 pub use firewall::{Firewall, Repair, check_prerequisites, remove};
 pub use flows::{forget_flows_from, release_flows_to};
 pub use rules::ingress::LocalFacts;

@@ -61,13 +61,13 @@ impl Socket {
     /// Sends a request, and returns the body of its answer. The body is empty if the kernel only acknowledges.
     pub fn request(&mut self, kind: u16, flags: u16, body: &Body) -> io::Result<Vec<u8>> {
         let mut answer = Vec::new();
-        self.exchange(kind, flags | libc::NLM_F_ACK as u16, body, &mut |body| answer = body.to_vec())?;
+        self.exchange(&[(kind, flags | libc::NLM_F_ACK as u16, body)], &mut |body| answer = body.to_vec())?;
         Ok(answer)
     }
 
     /// Calls `visit` with the body of each message of a dump. Returns false if the objects changed meanwhile.
     pub fn dump(&mut self, kind: u16, body: &Body, mut visit: impl FnMut(&[u8])) -> io::Result<bool> {
-        self.exchange(kind, libc::NLM_F_DUMP as u16, body, &mut visit)
+        self.exchange(&[(kind, libc::NLM_F_DUMP as u16, body)], &mut visit)
     }
 
     /// Returns the messages of a dump that `parse` understands, even if the objects changed meanwhile.
@@ -77,12 +77,23 @@ impl Socket {
         Ok(found)
     }
 
-    fn exchange(&mut self, kind: u16, flags: u16, body: &Body, visit: &mut dyn FnMut(&[u8])) -> io::Result<bool> {
+    /// Sends requests in one datagram, each as kind, flags and body. Waits for the first error or acknowledgement, so
+    /// one of them must ask for that.
+    pub fn request_batch(&mut self, requests: &[(u16, u16, &Body)]) -> io::Result<()> {
+        self.exchange(requests, &mut |_| {}).map(drop)
+    }
+
+    fn exchange(&mut self, requests: &[(u16, u16, &Body)], visit: &mut dyn FnMut(&[u8])) -> io::Result<bool> {
         self.sequence = self.sequence.wrapping_add(1);
-        let body = body.as_bytes();
-        let length = ((HEADER + body.len()) as u32).to_ne_bytes();
-        let flags = (flags | libc::NLM_F_REQUEST as u16).to_ne_bytes();
-        let request = [&length[..], &kind.to_ne_bytes(), &flags, &self.sequence.to_ne_bytes(), &[0; 4], body].concat();
+        let mut request = Vec::new();
+        for (kind, flags, body) in requests {
+            let body = body.as_bytes();
+            let length = ((HEADER + body.len()) as u32).to_ne_bytes();
+            let flags = (flags | libc::NLM_F_REQUEST as u16).to_ne_bytes();
+            let header = [&length[..], &kind.to_ne_bytes(), &flags, &self.sequence.to_ne_bytes(), &[0; 4]];
+            request.extend(header.concat());
+            request.extend(body);
+        }
         socket::send(self.descriptor.as_raw_fd(), &request, MsgFlags::empty())?;
         let mut is_consistent = true;
         loop {

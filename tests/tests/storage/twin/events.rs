@@ -1,5 +1,7 @@
 //! The events that both sides of the twin go through.
 
+use std::time::Duration;
+
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::hosts::Container;
 use dunlin_tests::site::Machine;
@@ -10,6 +12,7 @@ use super::side::{Runner, Side};
 
 /// The image of `cache` in `keys.yaml`. Engines use no TLS on a loopback address.
 const CACHE_IMAGE: &str = "127.0.0.1:5000/cache";
+const SWITCH_REBOOT: Duration = Duration::from_secs(15);
 /// The variables that `settings.yaml` takes from the shell.
 const VARIABLES: &str = "PASSWORD=secret BIND=127.0.0.1 REALM=closed";
 
@@ -20,6 +23,8 @@ pub(super) enum Event {
     Calm,
     /// The services write without a rest, and dunlin has to make a copy meanwhile.
     Load,
+    /// No host has a link for longer than a lease lasts.
+    SwitchReboot,
     /// The first process of each container is killed.
     Crash,
     DockerRestart,
@@ -83,6 +88,7 @@ impl Event {
         Self::FirstStart,
         Self::Calm,
         Self::Load,
+        Self::SwitchReboot,
         Self::Crash,
         Self::DockerRestart,
         Self::ComposeRestart,
@@ -95,7 +101,7 @@ impl Event {
 
     /// True if this one of [`Self::OF_WRITERS`] starts each service.
     pub(super) fn starts_services(self) -> bool {
-        !matches!(self, Self::Calm | Self::Load)
+        !matches!(self, Self::Calm | Self::Load | Self::SwitchReboot)
     }
 
     /// Makes the event happen, and waits until all services write rows and their data is protected again.
@@ -119,6 +125,12 @@ impl Event {
                 std::thread::sleep(side.project.load_time);
                 side.wait_for_protection();
                 side.reports.set_busy(false);
+            }
+            Self::SwitchReboot => {
+                let hosts = 0..side.site.hosts.len();
+                hosts.clone().for_each(|host| side.site.set_link(host, false));
+                std::thread::sleep(SWITCH_REBOOT);
+                hosts.for_each(|host| side.site.set_link(host, true));
             }
             Self::Crash => {
                 let pids: Vec<String> = side.home().list_containers().iter().map(Container::pid).collect();

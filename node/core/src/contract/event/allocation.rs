@@ -33,9 +33,9 @@ coded_enum! {
         "port-unserved" => PortUnserved,
         /// The replica stops until its node holds the lease of its data again.
         "data-lease-lost" => Fenced,
-        /// The replica is frozen until its node holds the lease of its data again.
+        /// The replica is paused until its node holds the lease of its data again.
         "data-lease-awaited" => Paused,
-        /// The frozen replica continues.
+        /// The paused replica continues.
         "data-lease-regained" => Resumed,
         /// The replica is not ready because its host lacks the node's address.
         "address-lost" => AddressLost { address: IpAddr },

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{AllocId, GroupId, MovedData, Phase, VolumeName};
+use dunlin_gossip::model::{AllocId, ContainerOption, GroupId, MovedData, Phase, VolumeName};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::conditions::{find_successor, has_left, overlaps, was_replaced};
@@ -33,7 +33,7 @@ enum State {
         resend_at: Instant,
     },
     Active,
-    /// The guard has frozen the container, whose data had these homes then.
+    /// The guard has paused the container, whose data had these homes then.
     Paused(MovedData),
     Failed(String),
 }
@@ -60,6 +60,30 @@ pub(super) fn find_deadline(
     let covering = || duties.iter().filter(|(_, duty)| overlaps(&duty.members, names));
     let until = |(id, _): (&GroupId, &Duty)| tenures.get(id).map_or(Instant::ZERO, Tenure::until);
     covering().filter(|(_, duty)| duty.is_guarding()).map(until).min().or_else(|| covering().map(until).max())
+}
+
+/// The one group whose lease a container needs. None if a fence around its network cannot hold the container, because
+/// it has devices, a folder that its file marks as shared, or a runtime whose mounts the guard cannot see.
+pub(super) fn find_fence_group(duties: &BTreeMap<GroupId, Duty>, view: &View, own: &OwnAllocation) -> Option<GroupId> {
+    let bypasses_network = |option: &ContainerOption| {
+        matches!(
+            option,
+            ContainerOption::Privileged
+                | ContainerOption::Devices(_)
+                | ContainerOption::DeviceCgroupRules(_)
+                | ContainerOption::EngineDevices(_)
+                | ContainerOption::Runtime(_)
+        )
+    };
+    let spec = own.spec()?;
+    if spec.workload.options().iter().any(bypasses_network) || spec.host_paths.values().any(|path| path.is_shared) {
+        return None;
+    }
+
+    let names = own.reach(view);
+    let mut covering = duties.iter().filter(|(_, duty)| overlaps(&duty.members, &names));
+    let (group, _) = covering.next()?;
+    covering.next().is_none().then_some(*group)
 }
 
 /// Asserts a deadline before a guard gets it. If this returns false, the failover does not extend the guard.

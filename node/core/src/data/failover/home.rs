@@ -73,7 +73,7 @@ impl Duty {
         tick.effects.allows_starts |= !core::mem::replace(&mut self.was_chosen, is_chosen) && is_chosen;
 
         match (wanted, bound) {
-            // A guard that is not dismissed yet would freeze its container without the lease.
+            // A guard that is not dismissed yet would pause its container without the lease.
             (None, None) => {
                 (self.is_binding || guards.is_any_left(tick.situation.cluster, &self.members)).then_some(Wish::Hold)
             }

@@ -1,7 +1,7 @@
 //! Asserts the invariants of `docs/src/design/failover.md`, just before each step that could break one.
 //!
 //! The steps are decided from the state of a [`Duty`] or a `Watch`. These checks read the records and the leases
-//! instead. No check stands before a stop or a freeze, because those are always safe.
+//! instead. No check stands before a stop or a pause, because those are always safe.
 
 use alloc::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ pub(super) fn check_loss(copy_age: Option<Duration>, tenure: Option<&Tenure>, no
     BoundedLoss.check(copy_age.is_some() && copy_age <= oldest, "the copy was recent at the home's last renewal")
 }
 
-/// Asserts that a container may start or thaw with this data.
+/// Asserts that a container may start or resume with this data.
 pub(super) fn check_start(situation: Situation<'_>, names: &[VolumeName]) -> Result<(), Violation> {
     for (id, record) in list_binding(situation, names) {
         let is_own = situation.tenures.get(id).is_some_and(|it| it.holds_epoch(record.term.epoch, situation.now));

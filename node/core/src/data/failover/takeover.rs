@@ -1,8 +1,8 @@
 //! Watches the silent home of one group at its standby, and takes over.
 //!
 //! **The lease keeps two writers apart** ([`Watch::take_over`]). The standby gets it only after the home's has expired,
-//! and by then the guards have frozen the home's containers. It promotes its copy only once `Taken` is chosen, so the
-//! home learns of the takeover before it can thaw them.
+//! and by then the guards have paused the home's containers. It promotes its copy only once `Taken` is chosen, so the
+//! home learns of the takeover before it can resume them.
 //!
 //! **The waits keep a healthy home in its place** ([`Watch::update`]). After a failure of the whole network or a
 //! blackout, the lease has expired although the home is well. A takeover would then lose writes for nothing, so the
@@ -195,14 +195,14 @@ impl Watch {
 
     /// Takes the next step of a takeover. Each one plans the promotion anew, because the records may have changed.
     fn take_over(&mut self, tick: &mut Tick<'_>, record: &Succession, idle: Duration) -> Result<(), String> {
-        // 1. Request the lease, but only if a promotion could follow. A standby that holds it keeps the home frozen.
+        // 1. Request the lease, but only if a promotion could follow. A standby that holds it keeps the home paused.
         if !self.is_willing {
             self.plan_promotion(tick, record, idle)?;
             self.is_willing = true;
         }
 
         // 2. Wait for the lease, and for a majority's answers under it. The lease proves that the home's containers are
-        //    frozen or dead. The answers prove that `record` is current: the home has not disarmed the group unseen.
+        //    paused or dead. The answers prove that `record` is current: the home has not disarmed the group unseen.
         let Some(epoch) = tick.epoch_to_write() else { return Ok(()) };
 
         // 3. Write `Taken`. The home can still override that, so nothing starts yet.
@@ -212,7 +212,7 @@ impl Watch {
             return tick.write(&taken).map_err(|violation| violation.to_string());
         }
 
-        // 4. Promote once `Taken` is chosen. Each later holder of the lease reads it, so the home thaws nothing.
+        // 4. Promote once `Taken` is chosen. Each later holder of the lease reads it, so the home resumes nothing.
         if tick.is_chosen() {
             let order = self.plan_promotion(tick, record, idle)?;
             self.promote(tick, record, order).map_err(|violation| violation.to_string())?;

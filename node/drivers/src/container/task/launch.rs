@@ -243,7 +243,18 @@ impl ContainerTask {
         let may_be_done = spec.may_be_done;
         let process = ProcessWatch::start(&self.engine, self.alloc, id, may_be_done);
         let lease = launch.lease.take();
-        Ok(Live { attempt, id: id.to_owned(), stack, stop: None, lease, may_be_done, options, process, _dns })
+        Ok(Live {
+            attempt,
+            id: id.to_owned(),
+            stack,
+            stop: None,
+            lease,
+            has_held_success: false,
+            may_be_done,
+            options,
+            process,
+            _dns,
+        })
     }
 
     /// Starts a container, a leased one only after its guard is running.
@@ -260,6 +271,7 @@ impl ContainerTask {
             return engine.start_container(id, spec).await.map_err(Abort::Engine);
         };
         self.guards.start(id, lease, !spec.keeps_lease).await.map_err(Abort::Other)?;
+        engine.pauses.set(self.alloc, lease.permit());
         let started = self.await_or_cancel(engine.start_container(id, spec), launch).await;
         started.ok_or(Abort::Cancelled)?.map_err(Abort::Engine)?;
         // The guard cannot see a container that has already exited, which is no error.
@@ -303,9 +315,10 @@ impl ContainerTask {
                 Some(TaskCommand::Start(again)) if again.attempt == attempt => {}
                 // The core repeats it.
                 Some(TaskCommand::Guard { .. } | TaskCommand::Resume { .. }) => {}
-                Some(TaskCommand::Extend(until)) => {
+                Some(TaskCommand::Extend { until, group }) => {
                     if let Some(lease) = &mut launch.lease {
-                        lease.extend(until).await;
+                        lease.extend(until, group).await;
+                        self.engine.pauses.set(self.alloc, lease.permit());
                     }
                 }
                 Some(TaskCommand::Start(other)) => {

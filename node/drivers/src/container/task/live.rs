@@ -25,6 +25,8 @@ pub(super) struct Live {
     pub(super) stop: Option<Stopping>,
     /// The lease of a leased container. None once its guard is gone.
     pub(super) lease: Option<Lease>,
+    /// True if it has exited with 0 behind its fence. That counts only if no takeover has happened.
+    pub(super) has_held_success: bool,
     /// True if its exit may be final.
     pub(super) may_be_done: bool,
     /// The options that matter after the start ([`saved`](crate::container::saved)).

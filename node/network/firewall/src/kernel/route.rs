@@ -27,6 +27,9 @@ pub(crate) struct Link {
     pub(crate) calls_netfilter: bool,
     /// True if the device is a bridge.
     pub(crate) is_bridge: bool,
+    pub(crate) is_veth: bool,
+    /// True if the device is up, and is not the loopback device.
+    pub(crate) leads_outside: bool,
     /// The other end of a veth pair, if that end is in another network namespace.
     pub(crate) peer: Option<LinkPeer>,
 }
@@ -35,7 +38,7 @@ pub(crate) struct Link {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkPeer {
     namespace: i32,
-    index: u32,
+    pub(crate) index: u32,
 }
 
 /// Opens a socket for the requests of this module.
@@ -59,6 +62,25 @@ pub(crate) fn links(socket: &mut Socket) -> io::Result<Option<Vec<Link>>> {
     Ok(is_consistent.then_some(links))
 }
 
+/// The header of a request about one device. It clears the given flags of the device.
+fn select_link(index: u32, cleared_flags: i32) -> Body {
+    Body::new([[0; 4], index.to_ne_bytes(), [0; 4], cleared_flags.to_ne_bytes()].as_flattened())
+}
+
+pub(crate) fn link(socket: &mut Socket, index: u32) -> io::Result<Link> {
+    let answer = socket.request(libc::RTM_GETLINK, 0, &select_link(index, 0))?;
+    parse_link(&answer).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// Puts a device into a group, which rules can match. Devices begin in group 0.
+pub(crate) fn set_group(socket: &mut Socket, index: u32, group: u32) -> io::Result<()> {
+    socket.request(libc::RTM_SETLINK, 0, &select_link(index, 0).with(libc::IFLA_GROUP, &group.to_ne_bytes())).map(drop)
+}
+
+pub(crate) fn set_down(socket: &mut Socket, index: u32) -> io::Result<()> {
+    socket.request(libc::RTM_SETLINK, 0, &select_link(index, libc::IFF_UP)).map(drop)
+}
+
 fn parse_link(body: &[u8]) -> Option<Link> {
     let link = Attributes::after(LINK_HEADER_LENGTH, body);
     let info = link.get(libc::IFLA_LINKINFO);
@@ -73,6 +95,8 @@ fn parse_link(body: &[u8]) -> Option<Link> {
         has_hairpin: port.and_then(|port| port.bytes(HAIRPIN_MODE)) == Some([1]),
         calls_netfilter: NETFILTER_SWITCHES.into_iter().all(is_on),
         is_bridge: bridge.is_some(),
+        is_veth: info.and_then(|info| info.text(libc::IFLA_INFO_KIND)) == Some("veth"),
+        leads_outside: i32::from_ne_bytes(bytes_at(body, 8)?) & (libc::IFF_UP | libc::IFF_LOOPBACK) == libc::IFF_UP,
         peer: peer.map(|(namespace, index)| LinkPeer {
             namespace: i32::from_ne_bytes(namespace),
             index: u32::from_ne_bytes(index),
@@ -100,10 +124,17 @@ pub(crate) fn enable_netfilter(socket: &mut Socket, bridge: &str) -> io::Result<
 pub(crate) fn peer_address(socket: &mut Socket, peer: LinkPeer) -> io::Result<Option<Ipv4Addr>> {
     let header = [[libc::AF_INET as u8, 0, 0, 0], peer.index.to_ne_bytes()];
     let request = Body::new(header.as_flattened()).with(TARGET_NAMESPACE, &peer.namespace.to_ne_bytes());
-    let addresses = socket.list(libc::RTM_GETADDR, &request, |body| {
-        Attributes::after(ADDRESS_HEADER_LENGTH, body).bytes::<4>(libc::IFA_LOCAL).map(Ipv4Addr::from)
-    })?;
-    Ok(addresses.first().copied())
+    Ok(socket.list(libc::RTM_GETADDR, &request, parse_address)?.first().copied())
+}
+
+/// The IPv4 addresses of the devices in the socket's own namespace.
+pub(crate) fn addresses(socket: &mut Socket) -> io::Result<Vec<Ipv4Addr>> {
+    let header = [[libc::AF_INET as u8, 0, 0, 0], [0; 4]];
+    socket.list(libc::RTM_GETADDR, &Body::new(header.as_flattened()), parse_address)
+}
+
+fn parse_address(body: &[u8]) -> Option<Ipv4Addr> {
+    Attributes::after(ADDRESS_HEADER_LENGTH, body).bytes::<4>(libc::IFA_LOCAL).map(Ipv4Addr::from)
 }
 
 /// Returns the output device's index and the source address of the host's route to `destination`.

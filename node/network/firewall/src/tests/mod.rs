@@ -20,6 +20,7 @@ mod agent_port;
 mod bans;
 mod cluster_ports;
 mod diagnosis;
+mod fence;
 mod isolation;
 mod lab;
 mod namespace;
