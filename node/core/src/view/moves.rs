@@ -19,7 +19,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::apply::Change;
 use super::{Table, View};
 use crate::contract::Transfer;
-use crate::view::mounts::{find_bound_data, is_engine_socket, is_within, normalize};
+use crate::view::mounts::{find_bound_data, find_bound_path, is_engine_socket, is_within, normalize};
 
 /// Where the data of an order is, according to its homes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,10 +119,14 @@ impl View {
             let workload = &current.service.spec.workload;
             // A container may get the cluster's socket in place of the engine's.
             for mount in workload.mounts().iter().filter(|mount| !is_engine_socket(mount)) {
-                let MountSource::Host(host) = &mount.source else { continue };
-                let path = normalize(&host.path);
+                // The engine does not create the folder behind a volume with `o: bind`.
+                let (path, is_created) = match (&mount.source, find_bound_path(mount)) {
+                    (MountSource::Host(host), _) => (normalize(&host.path), host.create),
+                    (_, Some(folder)) => (normalize(folder), false),
+                    (_, None) => continue,
+                };
                 let is_shipped = workload.shipments().iter().any(|shipment| is_within(&path, &shipment.source));
-                if !host.create && !is_shipped && !set.members.keys().any(|name| is_within(&path, &name.0)) {
+                if !is_created && !is_shipped && !set.members.keys().any(|name| is_within(&path, &name.0)) {
                     paths.insert(path);
                 }
             }

@@ -37,3 +37,13 @@ fn reader_that_stays_tied_to_the_volume_is_no_writer() {
     let cluster = running(1, reader);
     assert_eq!(list_writers(node(&cluster, 0).view(), &volume("data")).len(), 0);
 }
+
+#[test]
+fn next_host_needs_the_folder_of_a_bound_volume_unless_that_moves_too() {
+    for (tie, needed) in [("other", vec![FOLDER]), (FOLDER, vec![])] {
+        let cluster = running(1, bind(tie));
+        let view = node(&cluster, 0).view();
+        let set = view.data_set(id(0), [volume(tie)].iter());
+        assert_eq!(Vec::from_iter(view.host_paths_of(&set)), needed, "{tie}");
+    }
+}
