@@ -165,6 +165,9 @@ fn describe(view: &View, id: NodeId, fault: &AgentFault) -> Option<ProblemRow> {
         FaultKind::OLD_COPY_WRITTEN => {
             format!("touch {} # on {name}: first stop the writer, and take what you need", quoted(subject))
         }
+        FaultKind::VOLUME_UNPROTECTED => {
+            format!("docker ps --all # on {name}: remove that cause, and prune no volumes until then")
+        }
         _ => String::new(),
     };
     Some(ProblemRow {

@@ -40,7 +40,7 @@ pub(super) fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
                 first.to_string(),
                 OUTVOTED.to_string(),
             );
-            own.push(ProblemRow { remedy: "dunlin nodes".to_string(), ..row });
+            own.push(ProblemRow { remedy: "dunlin nodes # bring more than half of them back".to_string(), ..row });
         } else {
             own.extend(of_failover(node, *id, group, wall));
         }
@@ -174,13 +174,17 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     for (concern, text) in group.concerns.iter().filter(|_| view.is_up(group.home)) {
         let problem = match concern {
             Concern::CannotRun | Concern::NoImage | Concern::Unguarded => continue,
-            Concern::Waiting => of_all(ProblemReason::StandbyAwaited, format!("is not in use: {home} {text}"), list),
+            Concern::Waiting => {
+                let remedy = format!("dunlin nodes # start {standby} or mend the network; or wait");
+                of_all(ProblemReason::StandbyAwaited, format!("is not in use: {home} {text}"), &remedy)
+            }
             Concern::NoRoom => {
                 let remedy = format!("df -h # on {standby}: free some space there");
                 of_all(ProblemReason::StandbyFull, format!("cannot be copied: {text}"), &remedy)
             }
             Concern::NoHistory => {
-                of_all(ProblemReason::HistoryFailed, format!("gets no history on {standby}: {text}"), list)
+                let remedy = format!("journalctl -u dunlin # on {standby}: remove that cause; it tries again itself");
+                of_all(ProblemReason::HistoryFailed, format!("gets no history on {standby}: {text}"), &remedy)
             }
             Concern::Damaged | Concern::MissedWrite => {
                 of_all(ProblemReason::CheckFailed, format!("has failed a check, and is copied again: {text}"), &check)

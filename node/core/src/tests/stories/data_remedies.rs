@@ -204,6 +204,52 @@ fn problem_of_a_full_standby_names_its_host_and_goes_once_that_has_room() {
 }
 
 #[test]
+fn problem_of_a_failed_history_names_its_host_and_goes_with_the_next_point() {
+    let mut fed = start(ProtectionLevel::Standby);
+    protect_on_second_node(&mut fed, ProtectionLevel::Standby);
+    fed.set_fault(|_, _| Some(FeedOutcome::Concern(Concern::NoHistory, Some("Input/output error".into()))));
+    let remedy = await_problem(&mut fed, "history-failed", "Input/output error").remedy;
+    assert!(remedy.contains("on n1: remove that cause"), "{remedy}");
+
+    // The first cut after a saved point reports this.
+    fed.set_fault(|_, _| Some(FeedOutcome::Concern(Concern::NoHistory, None)));
+    fed.run(2);
+    fed.clear_fault();
+    await_end(&mut fed, "history-failed");
+}
+
+#[test]
+fn booted_home_stops_waiting_once_it_reaches_the_standby_that_it_names() {
+    let mut fed = start(ProtectionLevel::Standby);
+    protect_on_second_node(&mut fed, ProtectionLevel::Standby);
+    fed.until("the copy is current", 60, FedCluster::is_current);
+    fed.set_fault(|_, _| Some(FeedOutcome::Unreachable("timed out".into())));
+    fed.cluster.kill(0);
+    fed.cluster.run(Duration::from_secs(2));
+    fed.cluster.boot(0);
+    let remedy = await_problem(&mut fed, "standby-awaited", "waits up to").remedy;
+    assert!(remedy.contains("start n1 or mend the network"), "{remedy}");
+
+    // The wait would end by itself only after 300 s.
+    fed.clear_fault();
+    await_end(&mut fed, "standby-awaited");
+    assert!(fed.cluster.is_up("db", 1));
+}
+
+#[test]
+fn problem_of_a_home_without_a_majority_goes_once_one_node_is_back() {
+    let mut fed = start(ProtectionLevel::Standby);
+    protect_on_second_node(&mut fed, ProtectionLevel::Failover);
+    fed.until("it is armed", 120, FedCluster::is_armed);
+    fed.cluster.kill(1);
+    fed.cluster.kill(2);
+    let remedy = await_problem(&mut fed, "no-majority", "").remedy;
+    assert_eq!(remedy, "dunlin nodes # bring more than half of them back");
+    fed.cluster.boot(2);
+    await_end(&mut fed, "no-majority");
+}
+
+#[test]
 fn home_that_keeps_its_own_copy_asks_for_the_node_that_is_drained() {
     let mut fed = FedCluster::start(2, mounting(&["data"], &[]));
     order(&mut fed.cluster, 1, OrderEdit::Drain { deadline: None });
