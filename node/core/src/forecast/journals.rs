@@ -1,18 +1,16 @@
 //! Adds to a forecast the databases whose journals lie in a container, where no copy reaches them. That container has
 //! started under version 0.5.0, or before its file was a database. No record says so, so the agent asks the homes.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataOwner, ServiceKey, VolumeName};
+use dunlin_gossip::model::{ServiceKey, VolumeName};
 
 use super::{DataAction, Risk, Supposed, Survival};
 use crate::view::View;
-use crate::view::journals::list_lone_mounts;
-use crate::view::mounts::is_within;
 
 /// A path that a service mounts into a folder of the container's own.
 #[derive(Clone, Debug)]
@@ -28,18 +26,16 @@ impl Supposed {
     pub fn list_lone_mounts(&self, view: &View) -> BTreeMap<NodeId, Vec<LoneMount>> {
         let actions = [DataAction::TakeOver, DataAction::Promote, DataAction::Move];
         let changes = self.data.iter().filter(|change| change.action().is_some_and(|action| actions.contains(&action)));
-        let copied: Vec<&String> = changes.flat_map(|change| &change.volumes).collect();
+        let copied: BTreeSet<&String> = changes.flat_map(|change| &change.volumes).collect();
 
         let mut mounts: BTreeMap<NodeId, Vec<LoneMount>> = BTreeMap::new();
-        for (key, current) in view.services() {
-            let spec = &current.service.spec;
-            for (source, _) in list_lone_mounts(spec) {
-                let shipped = view.current_data(&DataOwner::File { stack: key.stack.clone(), source: source.clone() });
-                let path = shipped.map_or(source, |(copy, _)| copy.0.clone());
-                let Some(root) = copied.iter().find(|root| is_within(&path, root)) else { continue };
-                let is_tied = view.ties(key, spec).iter().any(|name| is_within(&path, &name.0));
-                if is_tied && let Some(home) = view.volumes().get(&VolumeName(root.to_string())) {
-                    mounts.entry(home.node).or_default().push(LoneMount { service: key.clone(), path });
+        for root in copied.into_iter().map(|root| VolumeName(root.clone())) {
+            let Some(home) = view.volumes().get(&root) else { continue };
+            for (path, services) in view.list_lone_paths(&root) {
+                let of_home = mounts.entry(home.node).or_default();
+                // A member can lie inside another one.
+                if of_home.iter().all(|known| known.path != path) {
+                    of_home.extend(services.into_iter().map(|service| LoneMount { service, path: path.clone() }));
                 }
             }
         }

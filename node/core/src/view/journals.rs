@@ -3,7 +3,7 @@
 //! That volume is [implicit data](super::implicit). Its owner is a file with a source that no shipped file can have:
 //! a path below the database.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
@@ -11,6 +11,7 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{DataOwner, Home, Mount, ServiceKey, ServiceSpec, VolumeName};
 
 use super::View;
+use super::headers::{header_of, live_headers};
 use super::mounts::{binds, is_listed_cache, is_within, list_enclosing, normalize, shipped_files};
 use crate::contract::{PathRole, WrittenPath};
 
@@ -72,6 +73,45 @@ impl View {
             is_journal_of(journal, root) || database.is_some_and(|(database, _)| is_within(&database.0, &root.0))
         };
         is_in(one, other) || is_in(other, one)
+    }
+
+    /// The paths in a root that services mount into a folder of the container's own, each with those services. Only the
+    /// home knows which of them are databases.
+    #[must_use]
+    pub fn list_lone_paths(&self, root: &VolumeName) -> BTreeMap<String, BTreeSet<ServiceKey>> {
+        let mut paths: BTreeMap<String, BTreeSet<ServiceKey>> = BTreeMap::new();
+        if !root.is_folder() {
+            return paths;
+        }
+
+        for (key, current) in self.services() {
+            let spec = &current.service.spec;
+            for (source, _) in list_lone_mounts(spec) {
+                let shipped = self.current_data(&DataOwner::File { stack: key.stack.clone(), source: source.clone() });
+                let path = shipped.map_or(source, |(copy, _)| copy.0.clone());
+                if is_within(&path, &root.0) && self.ties(key, spec).iter().any(|name| is_within(&path, &name.0)) {
+                    paths.entry(path).or_default().insert(key.clone());
+                }
+            }
+        }
+        paths
+    }
+
+    /// True if an agent may restart a service to give its journal a volume. The restart must not run a job again,
+    /// disturb a rollout, or leave the journal to a node of another version, which may not know such volumes.
+    #[must_use]
+    pub fn may_restart_for_journal(&self, key: &ServiceKey) -> bool {
+        let (Some(current), Some(own)) = (self.services().get(key), header_of(self, self.me())) else { return false };
+        let mut replicas = self.of_service(key).filter(|(.., alloc)| alloc.phase.is_live()).peekable();
+        let is_settled =
+            replicas.peek().is_some() && replicas.all(|(.., alloc)| alloc.ready && alloc.revision == current.revision);
+        let is_paused = self.rollout(key).is_some_and(|(_, rollout)| rollout.paused);
+
+        current.service.mode.job().is_none()
+            && is_settled
+            && !is_paused
+            && !self.is_rolled_back(key)
+            && live_headers(self).all(|(_, header)| header.version == own.version)
     }
 
     /// The lone mounts of a service, by their targets. Only the driver knows which of them are databases.

@@ -28,6 +28,7 @@ mod holder;
 mod host_folders;
 mod implicit_data;
 mod jobs;
+mod journals;
 mod learnt_reservations;
 mod lost_host;
 mod migrations;
