@@ -31,8 +31,12 @@ fn start_shop() -> Site {
 fn write_journal(host: &Machine, text: &str) {
     inside(host, "shop/db", &format!("echo {text} >{JOURNAL}"));
     until_shown(host, &["volume", "ls"], "_journal_");
-    wait_for_writes(host, &host.sh("dunlin volume ls 2>&1 | grep -o 'shop_rows_journal_[0-9a-f_]*' | head -1"));
+    wait_for_writes(host, &find_journal_volume(host));
     wait_for_writes(host, FILE);
+}
+
+fn find_journal_volume(host: &Machine) -> String {
+    host.sh("dunlin volume ls 2>&1 | grep -o 'shop_rows_journal_[0-9a-f_]*' | head -1")
 }
 
 fn read_journal(host: &Machine) -> String {
@@ -110,4 +114,28 @@ fn first_deploy_takes_the_journal_from_a_stopped_container_of_docker() {
     home.sh(&format!("docker run -v {FILE}:/app/rows busybox sh -c 'echo committed >/app/rows-wal'"));
     deploy(home, "busybox");
     assert_eq!(read_journal(home), "committed");
+}
+
+#[test]
+#[ignore = "nightly: takes a minute and a half"]
+fn file_that_becomes_a_database_is_behind_until_one_restart_gives_its_journal_a_copy() {
+    if !can_run("file_that_becomes_a_database_is_behind_until_one_restart_gives_its_journal_a_copy") {
+        return;
+    }
+    let mut site = Site::start(2);
+    let home = &site.hosts[0];
+    home.write(FILE, "");
+    deploy(home, "busybox");
+    wait_for_writes(home, FILE);
+
+    // An encrypted database has no header.
+    inside(home, "shop/db", "head -c 4096 /dev/urandom >/app/rows; echo committed >/app/rows-wal");
+    until_shown(home, &["problems"], "SQLite's journal has no copy until `dunlin restart shop/db`");
+    until_shown(home, &["volume", "ls"], "shop_rows_journal_");
+    wait_for_writes(home, &find_journal_volume(home));
+    wait_for_writes(home, FILE);
+
+    site.cut_power(0);
+    until("the promotion", TIMEOUT, || run(&site.hosts[1], "/root", &["volume", "promote", FILE]));
+    assert_eq!(read_journal(&site.hosts[1]), "committed");
 }

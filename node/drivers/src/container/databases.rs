@@ -38,19 +38,23 @@ const MIN_PAGE: u64 = 512;
 /// The most characters of a file's name that appear in the name of its journal's volume.
 const MAX_STEM: usize = 24;
 
-/// True for an SQLite database, and for a file that may be an encrypted one or may become one. Blocks.
-fn may_be_database(file: &Path, target: &Path) -> bool {
+/// True for an SQLite database, and for a file that looks like an encrypted one. Blocks.
+pub(crate) fn is_database(file: &Path) -> bool {
     let (Ok(metadata), Ok(head)) = (file.metadata(), read_head(file)) else { return false };
-    if !metadata.is_file() {
-        return false;
-    }
-    if metadata.len() == 0 {
+    // An encrypted database has no header. It consists of whole pages of random bytes, of which one in 256 is zero.
+    // Other databases and disk images begin with far more zeros.
+    let is_text = head.iter().all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace());
+    let is_random = !is_text && head.iter().filter(|byte| **byte == 0).count() < head.len() / 16;
+    head.starts_with(SQLITE) || (metadata.len().is_multiple_of(MIN_PAGE) && is_random)
+}
+
+/// True for a database, and for an empty file whose target has the name of one. Blocks.
+fn may_be_database(file: &Path, target: &Path) -> bool {
+    if file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0) {
         let extension = target.extension().or_else(|| target.file_name()).unwrap_or_default();
         return EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known));
     }
-    // An encrypted database has no header. It consists of whole pages, and its random bytes are no text.
-    let is_text = head.iter().all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace());
-    head.starts_with(SQLITE) || (metadata.len().is_multiple_of(MIN_PAGE) && !is_text)
+    is_database(file)
 }
 
 fn failed(target: &str, why: impl std::fmt::Display) -> StartFailure {
@@ -248,6 +252,7 @@ mod tests {
             ("/app/acme.json", &[], false),
             ("/app/logo.png", &encrypted[1..], false),
             ("/app/notes.db", &[b'a'; 512], false),
+            ("/app/disk.img", &[0; 512], false),
         ] {
             let file = folder.path().join("file");
             std::fs::write(&file, content).unwrap();

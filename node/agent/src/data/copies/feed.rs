@@ -18,6 +18,7 @@ use super::lag::LastCut;
 use super::long_pauses::{LongPauses, PausePolicy};
 use super::peers::SAVE_BEFORE;
 use super::receive::Refusal;
+use super::stranded::JournalWatch;
 use super::{Copier, Peer, Sending};
 use crate::run::Agent;
 use crate::upgrade::trial::is_on_trial;
@@ -287,11 +288,14 @@ impl Feed {
         });
         let forward = async {
             let mut is_marked = false;
+            let mut journals = JournalWatch::new(&self.copier, transfer);
             while let Some(outcome) = arriving.recv().await {
                 if matches!(outcome, FeedOutcome::Cut(_)) && !std::mem::replace(&mut is_marked, true) {
                     drivers.record_marks(&offer).await;
                 }
-                self.report(outcome).await;
+                for outcome in journals.review(outcome).await {
+                    self.report(outcome).await;
+                }
             }
         };
         let (ended, ()) = tokio::join!(cutting, forward);

@@ -18,8 +18,9 @@ pub(crate) mod readiness;
 pub(crate) mod receive;
 pub(crate) mod rollbacks;
 pub(crate) mod slots;
+mod stranded;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ use dunlin_core::contract::{GrantHorizon, Input, MoveFailure};
 use dunlin_data::{CopyError, Progress};
 use dunlin_drivers::{Drivers, judge_copy_error};
 use dunlin_gossip::id::{Generation, NodeId};
-use dunlin_gossip::model::{GroupId, MoveId};
+use dunlin_gossip::model::{GroupId, MoveId, ServiceKey};
 use dunlin_peer::PeerError;
 use dunlin_transport::Net;
 use tokio::sync::watch;
@@ -45,13 +46,15 @@ pub(crate) struct Transfers {
     moves: BTreeMap<MoveId, moves::Moving>,
     feeds: BTreeMap<GroupId, feed::Feeding>,
     horizons: watch::Sender<Option<GrantHorizon>>,
+    /// The services that this agent has restarted for the journal of a database, each with that file.
+    restarted: BTreeSet<(ServiceKey, String)>,
 }
 
 impl Transfers {
     pub(crate) fn new(data_dir: &Path, boot: Generation) -> Self {
         let horizons = horizon::start_saving(data_dir.to_owned(), boot);
         let folder = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned()).join("copies");
-        Self { folder, moves: BTreeMap::new(), feeds: BTreeMap::new(), horizons }
+        Self { folder, moves: BTreeMap::new(), feeds: BTreeMap::new(), horizons, restarted: BTreeSet::new() }
     }
 }
 

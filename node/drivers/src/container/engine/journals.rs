@@ -14,7 +14,7 @@ use bollard::errors::Error;
 use bollard::models::{ContainerSummary, MountPoint};
 use dunlin_core::contract::{MoveFailure, NodeEvent, StartFailure, StartSpec};
 use dunlin_core::data::deploy::SQLITE;
-use dunlin_core::view::mounts::is_within;
+use dunlin_core::view::mounts::{is_within, normalize};
 use dunlin_gossip::model::{FaultKind, ReplicaKey, Slot};
 use jiff::Timestamp;
 use records::MountedFile;
@@ -25,7 +25,7 @@ use super::{Engine, LABEL};
 use crate::Drivers;
 use crate::blocking::blocking;
 use crate::container::calls::{CALL_TIMEOUT, call, status, text};
-use crate::container::databases::JournalFolder;
+use crate::container::databases::{JournalFolder, is_database};
 use crate::container::guard::kill_now;
 use crate::container::report::{OURS, PATH_TIMEOUT, label, list_written_paths};
 use crate::paths::read_head;
@@ -300,14 +300,23 @@ impl Engine {
         });
 
         let owner = name_owner(replica);
-        let id = id.to_owned();
-        blocking(move || {
-            Ok(paths
-                .into_iter()
-                .filter_map(|(source, target)| MountedFile::find(&owner, &id, source, target))
-                .collect())
-        })
-        .await
+        let container = id.to_owned();
+        let find = move || {
+            let found = paths.into_iter().map(|(source, target)| MountedFile::find(&owner, &container, source, target));
+            Ok(found.flatten().collect())
+        };
+        let mut files: Vec<MountedFile> = blocking(find).await?;
+        if files.is_empty() {
+            return Ok(files);
+        }
+
+        // A read-only container has no journal in its own files, and neither has a tmpfs. In doubt, a file counts.
+        let Ok(docker) = self.client() else { return Ok(files) };
+        let host = call(self.inspect(&docker, id)).await.ok().and_then(|found| found.host_config).unwrap_or_default();
+        let in_memory: Vec<String> = host.tmpfs.unwrap_or_default().keys().map(|folder| normalize(folder)).collect();
+        let is_read_only = host.readonly_rootfs == Some(true);
+        files.retain(|file| !is_read_only && !in_memory.iter().any(|folder| is_within(&file.target, folder)));
+        Ok(files)
     }
 }
 
@@ -336,7 +345,7 @@ impl Drivers {
     pub async fn has_stranded_journal(&self, path: &Path) -> bool {
         let engine = &self.shared.engine;
         let file = path.to_owned();
-        blocking(move || read_head(&file)).await.is_ok_and(|head| head.starts_with(SQLITE))
+        blocking(move || Ok(is_database(&file))).await.unwrap_or(false)
             && (engine.list_mounts_of(path).await.is_ok_and(|mounts| !mounts.is_empty())
                 || engine.find_archive(path).await.is_ok_and(|archive| archive.is_some()))
     }
@@ -348,6 +357,8 @@ impl Drivers {
     pub async fn keeps_rows_in_journal(&self, root: &Path) -> Result<bool, MoveFailure> {
         let file = root.to_owned();
         let head = blocking(move || read_head(&file)).await.map_err(|error| blame_journal(root, &error.into()))?;
-        Ok(head.get(WRITE_VERSION) == Some(&2) && self.has_stranded_journal(root).await)
+        // An encrypted database hides its mode.
+        let may_have_wal = !head.starts_with(SQLITE) || head.get(WRITE_VERSION) == Some(&2);
+        Ok(may_have_wal && self.has_stranded_journal(root).await)
     }
 }
