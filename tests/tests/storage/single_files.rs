@@ -4,7 +4,7 @@ use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::site::{Machine, Site, can_run};
 use dunlin_tests::wait::until;
 
-use super::support::{IDLE, inside, run, until_shown, wait_for_writes};
+use super::support::{IDLE, inside, run, stop, until_shown, wait_for_writes};
 
 const FILE: &str = "/root/shop/rows";
 /// SQLite resolves the links in the path of its database.
@@ -61,6 +61,23 @@ fn journal_survives_a_power_cut_a_move_and_a_promotion() {
     site.cut_power(1);
     until("the promotion", TIMEOUT, || run(&site.hosts[0], "/root", &["volume", "promote", FILE]));
     assert_eq!(read_journal(&site.hosts[0]), "later");
+}
+
+#[test]
+#[ignore = "nightly: takes a minute"]
+fn journal_is_set_aside_if_a_backup_replaces_its_file_after_a_move() {
+    if !can_run("journal_is_set_aside_if_a_backup_replaces_its_file_after_a_move") {
+        return;
+    }
+    let site = start_shop();
+    let [first, second] = &site.hosts[..] else { unreachable!() };
+    second.write("/root/backup", "SQLite format 3\0\x10\0\x02\x02");
+    stop(&site, "shop/db");
+    first.sh(&format!("dunlin volume move {FILE} h2"));
+
+    second.sh(&format!("cp -p /root/backup {FILE}; dunlin scale shop/db=1"));
+    assert_eq!(read_journal(second), "");
+    assert_eq!(second.sh("tar -xOf /var/lib/dunlin/journals/*.set-aside-1.tar"), "committed");
 }
 
 #[test]

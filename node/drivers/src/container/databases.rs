@@ -168,7 +168,8 @@ impl Engine {
                 }
                 let prepared = folder.clone();
                 let installed = self.find_last_installation(&volume).await;
-                if let Some(archive) = blocking(move || prepared.prepare(installed)).await? {
+                let arrived = self.find_arrived_version(file).await?;
+                if let Some(archive) = blocking(move || prepared.prepare(installed, arrived)).await? {
                     self.report_journal(file, &archive);
                 }
                 self.import_archive(&spec.replica, target, folder).await?;

@@ -3,7 +3,7 @@
 //! Each volume or folder that is *sealed* has a record in `DATA/moves`. A copy is installed only if its record is for
 //! that very data. No container starts with the data between the seal and the installation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::call;
 use super::engine::Engine;
+use super::engine::journals::records::{Version, read_version};
 use super::offers::{engine_failure, is_dispensable, is_mount_free, on_thread, permanent, resolve};
 use super::report::is_local;
 use crate::Drivers;
@@ -40,6 +41,9 @@ struct Arrival {
     seal: Seal,
     member: Member,
     is_installed: bool,
+    /// The files in it that may be databases, each as it has arrived. A journal fits no other version.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    files: BTreeMap<String, Version>,
 }
 
 fn file_name(volume: &VolumeName) -> String {
@@ -80,10 +84,24 @@ impl Arrival {
         write().map_err(|source| CopyError::File { path: path.clone(), source })
     }
 
+    /// Records that the copy is in its place. `mounted` has the paths that may be databases. Blocks.
+    fn save_as_installed(&self, mounted: &BTreeSet<String>, dirs: &AllocDirs) -> Result<(), MoveFailure> {
+        let mut files = BTreeMap::new();
+        for path in mounted {
+            if let Ok(file) = std::fs::metadata(path)
+                && file.is_file()
+            {
+                files.insert(path.clone(), read_version(&file));
+            }
+        }
+        Self { is_installed: true, files, ..self.clone() }.save(dirs).map_err(permanent)
+    }
+
     /// Renames the copy to the folder of its volume, or else to its path. Returns the new path of other data. Blocks.
     fn install(
         self,
         volume_folder: Option<PathBuf>,
+        mounted: &BTreeSet<String>,
         copy: &GroupCopy,
         dirs: &AllocDirs,
     ) -> Result<Option<String>, MoveFailure> {
@@ -93,7 +111,7 @@ impl Arrival {
             tracing::warn!(%name, %error, "cannot give a copy the SELinux label of its place");
         }
         if staging.parent() == Some(&destination) {
-            return copy.hold_files(|| self.install_at_mount_point(&destination, dirs));
+            return copy.hold_files(|| self.install_at_mount_point(&destination, mounted, dirs));
         }
         if is_dispensable(name, self.seal.group, &destination, staging) {
             let present = old_copy::find_kept(&destination).unwrap_or_else(|| destination.clone());
@@ -116,19 +134,24 @@ impl Arrival {
         {
             set_aside = None;
         }
-        Self { is_installed: true, ..self }.save(dirs).map_err(permanent)?;
+        self.save_as_installed(mounted, dirs)?;
         Ok(set_aside)
     }
 
     /// Files that have appeared since the offer end in a subfolder, whose path it returns. Blocks.
-    fn install_at_mount_point(&self, place: &Path, dirs: &AllocDirs) -> Result<Option<String>, MoveFailure> {
+    fn install_at_mount_point(
+        &self,
+        place: &Path,
+        mounted: &BTreeSet<String>,
+        dirs: &AllocDirs,
+    ) -> Result<Option<String>, MoveFailure> {
         let staging = &self.member.root.staging;
         let aside = place.join(format!(".replaced-{}", self.seal.id));
         let is_saved = self.seal.in_the_way == InTheWay::IsDeleted || is_mount_free(place, self.seal.group);
         let has_aside = mount_point::install(staging, self.member.id, place, &aside).map_err(permanent)?;
         let is_deleted = has_aside && is_saved && delete_replaced(&aside);
 
-        Self { is_installed: true, ..self.clone() }.save(dirs).map_err(permanent)?;
+        self.save_as_installed(mounted, dirs)?;
         mount_point::remove_staging(staging);
         Ok((has_aside && !is_deleted).then(|| aside.display().to_string()))
     }
@@ -141,7 +164,9 @@ impl Drivers {
     /// A record cannot be written.
     pub fn seal_data(&self, seal: Seal, members: &[Member]) -> Result<(), CopyError> {
         let dirs = &self.shared.engine.dirs;
-        members.iter().try_for_each(|member| Arrival { seal, member: member.clone(), is_installed: false }.save(dirs))
+        members.iter().try_for_each(|member| {
+            Arrival { seal, member: member.clone(), is_installed: false, files: BTreeMap::new() }.save(dirs)
+        })
     }
 
     /// Ends the seals of a group's copy, or only those of one order.
@@ -157,19 +182,21 @@ impl Drivers {
     #[must_use]
     pub fn list_seals(&self, group: GroupId) -> BTreeMap<VolumeName, HeldSeal> {
         let own = Arrival::list(&self.shared.engine.dirs).filter(|arrival| arrival.seal.group == group);
-        let seals = own.map(|Arrival { seal, member: Member { root, .. }, is_installed }| {
+        let seals = own.map(|Arrival { seal, member: Member { root, .. }, is_installed, .. }| {
             (root.name, HeldSeal { id: seal.id, since: seal.renewed.unwrap_or(root.since), is_installed })
         });
         seals.collect()
     }
 
-    /// Puts a sealed copy in its place, and returns the new path of other data that was there.
+    /// Puts a sealed copy in its place, and returns the new path of other data that was there. `mounted` has the
+    /// paths in it that services mount by themselves.
     ///
     /// # Errors
     /// An operator has ended its seal, or it cannot be renamed.
     pub async fn install_data(
         &self,
         name: &VolumeName,
+        mut mounted: BTreeSet<String>,
         copy: &Arc<GroupCopy>,
     ) -> Result<Option<RenamedData>, MoveFailure> {
         let engine = &self.shared.engine;
@@ -177,7 +204,9 @@ impl Drivers {
         let arrival = engine.read_arrival(name).await.map_err(permanent)?;
         let arrival = arrival.ok_or_else(|| permanent(format!("the copy of {} is gone", name.describe())))?;
         let may_matter = name.is_folder() || arrival.member.root.is_protected;
-        let path = engine.install_arrival(arrival, Arc::clone(copy)).await?;
+        // A restore can bring a single file before the services that mount it.
+        mounted.extend(name.is_folder().then(|| name.0.clone()));
+        let path = engine.install_arrival(arrival, mounted, Arc::clone(copy)).await?;
         Ok(path.map(|path| RenamedData { path, may_matter }))
     }
 }
@@ -198,7 +227,12 @@ impl Engine {
         crate::blocking::blocking(remove).await.map_err(permanent)
     }
 
-    async fn install_arrival(&self, arrival: Arrival, copy: Arc<GroupCopy>) -> Result<Option<String>, MoveFailure> {
+    async fn install_arrival(
+        &self,
+        arrival: Arrival,
+        mounted: BTreeSet<String>,
+        copy: Arc<GroupCopy>,
+    ) -> Result<Option<String>, MoveFailure> {
         let CopiedRoot { name, labels, options, .. } = arrival.member.root.clone();
         let (docker, _) = self.connect_for_copy().await?;
         let mut volume_folder = None;
@@ -221,7 +255,7 @@ impl Engine {
         // A rename of the old copy may still be under way.
         drop(self.retiring.lock().await);
         let dirs = self.dirs.clone();
-        let set_aside = on_thread(move || arrival.install(volume_folder, &copy, &dirs)).await??;
+        let set_aside = on_thread(move || arrival.install(volume_folder, &mounted, &copy, &dirs)).await??;
         // The volume needs its holder.
         self.implicit.request_cleanup();
         Ok(set_aside)
@@ -250,6 +284,19 @@ impl Engine {
             last = last.max(record.and_then(|record| record.modified()).ok());
         }
         last
+    }
+
+    /// The version of a mounted file that its last move, promotion or restore has brought, if that is recorded.
+    pub(super) async fn find_arrived_version(&self, file: &str) -> io::Result<Option<Version>> {
+        let last = self.find_last_installation(&VolumeName(file.to_owned())).await;
+        for root in Path::new(file).ancestors().map(|root| VolumeName(root.display().to_string())) {
+            // A folder around the file may have arrived after the file itself, or before it.
+            let record = tokio::fs::metadata(self.dirs.moves().join(file_name(&root))).await;
+            if record.and_then(|record| record.modified()).is_ok_and(|time| Some(time) == last) {
+                return Ok(self.read_arrival(&root).await?.and_then(|arrival| arrival.files.get(file).copied()));
+            }
+        }
+        Ok(None)
     }
 
     /// Ends the seal of a copy, because an operator says that the data at its place is the right one.

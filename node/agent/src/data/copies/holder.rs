@@ -161,7 +161,10 @@ impl Work<'_> {
             }
             Operation::Unseal(order) => drivers.unseal_data(self.group, order).await?,
             Operation::Install(name) => {
-                self.reached.renamed.extend(drivers.install_data(&name, &self.slot.copy).await?)
+                let root = name.clone();
+                let mounted = self.copier.ask(move |agent| agent.node.view().list_lone_paths(&root)).await?;
+                let installed = drivers.install_data(&name, mounted.into_keys().collect(), &self.slot.copy).await?;
+                self.reached.renamed.extend(installed);
             }
             Operation::ForgetCut => self.run(GroupCopy::end_cut).await?,
             Operation::Release(name) => drivers.release_data(self.group, name, &self.slot.copy).await?,

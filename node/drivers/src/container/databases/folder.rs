@@ -129,8 +129,13 @@ impl JournalFolder {
     }
 
     /// Makes the folder ready for a start, while no container uses it. `installed` is the time at which a move or a
-    /// restore has last replaced it. Returns the archive of a journal that no longer fits the database.
-    pub(super) fn prepare(&self, installed: Option<SystemTime>) -> io::Result<Option<PathBuf>> {
+    /// restore has last replaced it, and `arrived` is the version of the database that has come with it. Returns the
+    /// archive of a journal that no longer fits the database.
+    pub(super) fn prepare(
+        &self,
+        installed: Option<SystemTime>,
+        arrived: Option<Version>,
+    ) -> io::Result<Option<PathBuf>> {
         // The container's user is not known. No other user of the host can enter the engine's folder of volumes.
         if fs::metadata(&self.path)?.mode() & 0o777 != 0o777 {
             fs::set_permissions(&self.path, Permissions::from_mode(0o777))?;
@@ -150,7 +155,9 @@ impl JournalFolder {
                 recorded.database != database || recorded.exit.is_some_and(has_changed)
             }
             // The folder has arrived from another host or from a point, together with the database.
-            None => installed.is_some_and(|time| was_written_since(&file, time)),
+            None => installed.is_some_and(|time| {
+                was_written_since(&file, time) || arrived.is_some_and(|version| version != read_version(&file))
+            }),
         };
         let archive = if is_outdated { self.set_aside()? } else { None };
         // The start may still fail.
@@ -238,7 +245,7 @@ mod tests {
         fs::write(&file, "first").unwrap();
         fs::create_dir(root.path().join("volume")).unwrap();
         let folder = JournalFolder::new(&root.path().join("records"), "v", root.path().join("volume"), "app.db", file);
-        assert_eq!(folder.prepare(None).unwrap(), None);
+        assert_eq!(folder.prepare(None, None).unwrap(), None);
         fs::write(folder.locate("-wal"), "rows").unwrap();
         (root, folder)
     }
@@ -247,7 +254,7 @@ mod tests {
     fn journal_stays_after_a_power_cut_although_its_database_has_changed() {
         let (_root, folder) = start();
         fs::write(&folder.file, "checkpoint").unwrap();
-        assert_eq!(folder.prepare(None).unwrap(), None);
+        assert_eq!(folder.prepare(None, None).unwrap(), None);
         assert!(folder.locate("-wal").exists());
     }
 
@@ -255,11 +262,11 @@ mod tests {
     fn journal_is_set_aside_if_its_database_changes_after_the_exit() {
         let (_root, folder) = start();
         folder.record_exit().unwrap();
-        assert_eq!(folder.prepare(None).unwrap(), None, "a start that then fails");
+        assert_eq!(folder.prepare(None, None).unwrap(), None, "a start that then fails");
         fs::write(&folder.file, "from a backup").unwrap();
         folder.record_exit().unwrap();
 
-        let archive = folder.prepare(None).unwrap().unwrap();
+        let archive = folder.prepare(None, None).unwrap().unwrap();
         assert!(!folder.locate("-wal").exists());
         folder.unpack(&archive).unwrap();
         assert_eq!(fs::read_to_string(folder.locate("-wal")).unwrap(), "rows");
@@ -275,7 +282,21 @@ mod tests {
             while is_written && fs::metadata(&folder.file).unwrap().modified().unwrap() <= installed {
                 fs::write(&folder.file, "without the journal").unwrap();
             }
-            assert_eq!(folder.prepare(Some(installed)).unwrap().is_some(), is_written);
+            assert_eq!(folder.prepare(Some(installed), None).unwrap().is_some(), is_written);
+        }
+    }
+
+    #[test]
+    fn journal_that_has_arrived_is_set_aside_if_a_file_with_an_old_time_has_replaced_its_database() {
+        for is_replaced in [false, true] {
+            let (_root, folder) = start();
+            let arrived = read_version(&fs::metadata(&folder.file).unwrap());
+            if is_replaced {
+                // `cp -p` writes into the file, and gives it the time of the source.
+                fs::write(&folder.file, "other").unwrap();
+                File::open(&folder.file).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            }
+            assert_eq!(folder.prepare(Some(SystemTime::now()), Some(arrived)).unwrap().is_some(), is_replaced);
         }
     }
 
