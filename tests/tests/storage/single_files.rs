@@ -102,6 +102,30 @@ fn restore_of_the_file_brings_its_journal_back() {
 
 #[test]
 #[ignore = "nightly: takes a minute"]
+fn restore_of_a_folder_to_another_path_brings_the_journal_of_a_file_in_it() {
+    if !can_run("restore_of_a_folder_to_another_path_brings_the_journal_of_a_file_in_it") {
+        return;
+    }
+    let site = Site::start(2);
+    let home = &site.hosts[0];
+    home.write("/srv/shop/db/rows", "SQLite format 3\0\x10\0\x02\x02");
+    let mounts = "['/srv/shop:/files', '/srv/shop/db/rows:/app/rows']";
+    home.deploy("shop", &format!("services: {{db: {{image: busybox, {IDLE}, volumes: {mounts}}}}}"));
+    inside(home, "shop/db", &format!("echo committed >{JOURNAL}"));
+    until_shown(home, &["volume", "ls"], "_journal_");
+    wait_for_writes(home, &find_journal_volume(home));
+
+    let point = home.sh("dunlin volume history /srv/shop --save --json | jq -r '.points | max_by(.at_ms).id'");
+    home.sh(&format!("dunlin volume restore /srv/shop --point {point} --to /root/of-point"));
+    home.sh("dunlin backup add /mnt/usb --on h2; dunlin backup now");
+    home.sh("dunlin backup restore --volume /srv/shop --to /root/of-backup");
+    for folder in ["of-point", "of-backup"] {
+        assert_eq!(home.sh(&format!("cd {folder}/db; ls; cat rows-wal")), "rows\nrows-wal\ncommitted", "{folder}");
+    }
+}
+
+#[test]
+#[ignore = "nightly: takes a minute"]
 fn rollback_with_data_brings_the_journal_back() {
     if !can_run("rollback_with_data_brings_the_journal_back") {
         return;

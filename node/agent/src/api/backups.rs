@@ -266,9 +266,10 @@ async fn restore_volume(
     if let Some(path) = body.to {
         if !body.dry_run {
             let source = PointSource::Backup(target, part.group, part.snapshot.clone());
+            let all_roots: Vec<VolumeName> = part.roots.keys().cloned().collect();
             backups
                 .copier
-                .export_with_journal(source, &roots, volume, Path::new(&path))
+                .export_with_journals(source, &all_roots, volume, Path::new(&path))
                 .await
                 .map_err(Failure::from)?;
         }

@@ -386,7 +386,8 @@ async fn restore(mut call: ApiCall<StartRestore>) -> Result<Option<WrittenBody>,
         return call.submit(Request::RestoreData { volume, point, roots: found.volumes.clone() }).await.map(Some);
     };
     let copier = copier(&call.context).await?;
-    let exported = copier.export_with_journal(PointSource::History(point), &found.volumes, volume.clone(), &path).await;
+    let exported =
+        copier.export_with_journals(PointSource::History(point), &found.volumes, volume.clone(), &path).await;
     exported.map(|()| None).map_err(|why| VolumeRejection::CannotRestore { volume, why: why.to_string() }.into())
 }
 
@@ -396,7 +397,7 @@ async fn read_point_files(call: ApiCall<ReadPointFiles>) -> Result<Answer, Rejec
     let (held, _) = survey(&call.context, Some(&volume)).await?;
     let (holder, point) = find_point(&held, &volume, &call.params.point)?;
     let source = PointSource::History(holder.identify(point));
-    let archive = copier(&call.context).await?.download_point(source, volume.clone()).await;
+    let archive = copier(&call.context).await?.download_point(source, point.volumes.clone(), volume.clone()).await;
     let archive = archive.map_err(|why| VolumeRejection::CannotRestore { volume, why: why.to_string() })?;
     Ok(stream_answer("application/octet-stream", permit, archive))
 }

@@ -3,9 +3,10 @@
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dunlin_api::{POINT_ARCHIVE_ROOT, ReadPointFiles, Transport as _};
+use dunlin_core::view::journals::JOURNAL_ENDINGS;
 use tempfile::TempDir;
 
 use crate::client::Client;
@@ -85,12 +86,33 @@ fn unpack(archive: impl Read, staging: &Path, destination: &Path) -> io::Result<
     let root = staging.join(POINT_ARCHIVE_ROOT);
     let found = root.symlink_metadata()?;
     if !found.is_dir() {
+        move_journal(&root, destination)?;
         return fs::rename(root, destination);
     }
     // A folder has to be writable to get another parent.
     fs::set_permissions(&root, Permissions::from_mode(0o700))?;
     fs::rename(root, destination)?;
     fs::set_permissions(destination, found.permissions())
+}
+
+/// Moves the journal of an SQLite database, if it has one, beside the place that the database is about to take.
+fn move_journal(database: &Path, destination: &Path) -> io::Result<()> {
+    let locate_journals = |file: &Path| {
+        JOURNAL_ENDINGS.map(|ending| {
+            let mut name = file.as_os_str().to_owned();
+            name.push(ending);
+            PathBuf::from(name)
+        })
+    };
+    let places = locate_journals(destination);
+    // An earlier journal would corrupt the restored database.
+    if let Some(other) = places.iter().find(|place| place.symlink_metadata().is_ok()) {
+        return Err(io::Error::other(format!("{} is in the way", other.display())));
+    }
+    for (journal, place) in locate_journals(database).iter().zip(&places) {
+        dunlin_atomic_file::ignore_missing(fs::rename(journal, place))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -123,6 +145,21 @@ mod tests {
             unpack(pack_file(name).as_slice(), &dir.path().join("staging"), &dir.path().join("old")).expect(name);
             assert_eq!(fs::read_to_string(dir.path().join(expected)).expect(expected), "rows");
         }
+    }
+
+    #[test]
+    fn journal_goes_beside_its_database_unless_another_is_in_the_way() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let staging = dir.path().join("staging");
+        let destination = dir.path().join("old.db");
+        fs::create_dir(&staging).expect("a folder");
+        fs::write(staging.join("data-wal"), "later rows").expect("a file");
+        unpack(pack_file("data").as_slice(), &staging, &destination).expect("a database");
+        assert_eq!(fs::read_to_string(dir.path().join("old.db-wal")).expect("a journal"), "later rows");
+
+        fs::remove_file(&destination).expect("a removal");
+        assert!(unpack(pack_file("data").as_slice(), &staging, &destination).is_err());
+        assert!(!destination.exists());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use dunlin_api::POINT_ARCHIVE_ROOT;
 use dunlin_core::contract::MoveFailure;
+use dunlin_core::view::journals::JOURNAL_ENDINGS;
 use dunlin_drivers::on_thread;
 use dunlin_gossip::model::VolumeName;
 use futures_util::{Stream, stream};
@@ -19,6 +20,7 @@ use tokio::sync::{RwLock, mpsc, oneshot};
 
 use super::Copier;
 use super::history::PointSource;
+use super::journals::append;
 
 /// The folder of all downloads, in that of the copies.
 const FOLDER: &str = "downloads";
@@ -45,9 +47,11 @@ impl Write for Pieces {
 
 impl Copier {
     /// Rebuilds a volume of a point, and returns its archive. An archive that is incomplete ends with an error.
+    /// `roots` has all volumes of the point.
     pub(crate) async fn download_point(
         self,
         source: PointSource,
+        roots: Vec<VolumeName>,
         volume: VolumeName,
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, MoveFailure> {
         let downloads = self.folder.join(FOLDER);
@@ -64,7 +68,7 @@ impl Copier {
                 }
             };
             let root = folder.join(POINT_ARCHIVE_ROOT);
-            let exported = self.export_point(source, volume, &root).await;
+            let exported = self.export_with_journals(source, &roots, volume, &root).await;
             let is_whole = exported.is_ok();
             let _client_is_gone = report.send(exported);
 
@@ -112,12 +116,15 @@ async fn delete(folder: PathBuf) {
     }
 }
 
-/// Writes a file or folder as an archive. It leaves out sockets, pipes and devices, which hold no data.
+/// Writes a file or folder as an archive, with any journal beside it. It leaves out sockets, pipes and devices, which
+/// hold no data.
 fn pack(root: &Path, to: impl Write) -> io::Result<()> {
     let mut archive = tar::Builder::new(to);
     archive.follow_symlinks(false);
     let mut first_names: BTreeMap<u64, PathBuf> = BTreeMap::new();
-    let mut open = vec![(root.to_owned(), PathBuf::from(POINT_ARCHIVE_ROOT))];
+    let journals = JOURNAL_ENDINGS.map(|ending| (append(root, ending), append(POINT_ARCHIVE_ROOT.as_ref(), ending)));
+    let mut open: Vec<(PathBuf, PathBuf)> = journals.into_iter().filter(|(path, _)| path.exists()).collect();
+    open.push((root.to_owned(), PathBuf::from(POINT_ARCHIVE_ROOT)));
     while let Some((path, name)) = open.pop() {
         let metadata = fs::symlink_metadata(&path)?;
         if metadata.is_dir() {
@@ -168,6 +175,19 @@ mod tests {
         assert_eq!(root.join(&long).metadata().expect("a file").nlink(), 2);
         assert_eq!(fs::read_link(root.join("link")).expect("a link"), Path::new("/absent"));
         assert!(!root.join("socket").exists());
+    }
+
+    #[test]
+    fn archive_of_a_database_has_its_journal() {
+        let source = tempfile::tempdir().expect("a folder");
+        fs::write(source.path().join("data"), "pages").expect("a file");
+        fs::write(source.path().join("data-wal"), "rows").expect("a file");
+        let mut bytes = Vec::new();
+        pack(&source.path().join("data"), &mut bytes).expect("an archive");
+
+        let target = tempfile::tempdir().expect("a folder");
+        tar::Archive::new(bytes.as_slice()).unpack(target.path()).expect("a valid archive");
+        assert_eq!(fs::read_to_string(target.path().join("data-wal")).expect("a file"), "rows");
     }
 
     #[test]
