@@ -113,7 +113,12 @@ pub(super) fn close(place: &Path, own: &Path) -> Result<(), CopyError> {
     let kept = path.join(if place.is_dir() { FOLDER } else { FILE });
     let text: PathBuf = Path::new(DEAD_END).iter().chain(kept.iter().skip(1)).collect();
     tracing::info!(from = ?place, to = ?kept, "renames an old copy, so that no program goes on using it");
-    let swapped = symlink(text, &kept).and_then(|()| swap(place, &kept));
+    let swapped = match symlink(&text, &kept).and_then(|()| swap(place, &kept)) {
+        Err(error) if lacks_exchange(&error) => {
+            fs::remove_file(&kept).and_then(|()| close_in_steps(place, &kept, &text))
+        }
+        swapped => swapped,
+    };
     if swapped.is_err() {
         if kept.is_symlink() {
             fs::remove_file(&kept).at(&kept)?;
@@ -139,7 +144,10 @@ pub fn reopen(path: &Path) -> Result<(), CopyError> {
         let folder = Staging::open(private)?;
         let kept = folder.entry().alias().join(if link.is_of_file() { FILE } else { FOLDER });
         tracing::info!(from = ?link.kept, to = ?place, "puts an old copy back in its place");
-        swap(&kept, place).and_then(|()| fs::remove_file(&kept)).at(place)?;
+        match swap(&kept, place) {
+            Err(error) if lacks_exchange(&error) => reopen_in_steps(&kept, place).at(place)?,
+            swapped => swapped.and_then(|()| fs::remove_file(&kept)).at(place)?,
+        }
         if !link.is_of_file() {
             keep_time(place, place, || ignore_missing(fs::rename(&note, place.join(NOTE)))).at(&note)?;
         }
@@ -155,6 +163,37 @@ fn swap(data: &Path, link: &Path) -> io::Result<()> {
     keep_time(data, link, || Ok(rustix::fs::renameat_with(CWD, data, CWD, link, RenameFlags::EXCHANGE)?))
 }
 
+/// True for the error of a file system that cannot exchange two names.
+fn lacks_exchange(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
+}
+
+/// Renames data to `kept`, and then creates the link. A crash in between leaves the place empty, and the data whole.
+fn close_in_steps(place: &Path, kept: &Path, text: &Path) -> io::Result<()> {
+    keep_time(place, kept, || fs::rename(place, kept))?;
+    let Err(error) = symlink(text, place) else { return Ok(()) };
+    // A program has just created the path again, or the disk is full.
+    put_back(kept, place).map_err(|_| io::Error::other(format!("{error}; the old copy is in {}", kept.display())))?;
+    Err(error)
+}
+
+/// Removes the link, and then renames the data to its place. If that fails, the link returns.
+fn reopen_in_steps(kept: &Path, place: &Path) -> io::Result<()> {
+    let text = fs::read_link(place)?;
+    fs::remove_file(place)?;
+    put_back(kept, place).inspect_err(|_| {
+        let _is_taken = symlink(&text, place);
+    })
+}
+
+/// Renames data to a place that has nothing, or an empty folder. A plain rename would delete a file there.
+fn put_back(kept: &Path, place: &Path) -> io::Result<()> {
+    if kept.is_dir() {
+        return keep_time(kept, place, || fs::rename(kept, place));
+    }
+    fs::hard_link(kept, place).and_then(|()| fs::remove_file(kept))
+}
+
 /// Runs a step that takes a folder from one path to another, and gives the folder its earlier time again. That time
 /// tells of writes, and XFS changes it in an exchange.
 fn keep_time(from: &Path, to: &Path, step: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
@@ -168,4 +207,41 @@ fn keep_time(from: &Path, to: &Path, step: impl FnOnce() -> io::Result<()>) -> i
 
 fn sync_parent(place: &Path) -> io::Result<()> {
     File::open(place.parent().ok_or(ErrorKind::NotFound)?)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folder_and_file_leave_their_place_and_return_without_an_exchange() {
+        for name in ["data", "data/rows"] {
+            let root = tempfile::tempdir().unwrap();
+            let rows = root.path().join("data/rows");
+            let place = root.path().join(name);
+            let kept = root.path().join("kept");
+            fs::create_dir(root.path().join("data")).unwrap();
+            fs::write(&rows, "one").unwrap();
+
+            close_in_steps(&place, &kept, &Path::new(DEAD_END).join("kept")).unwrap();
+            assert!(fs::read(&rows).is_err(), "{name}");
+            assert!(fs::write(&rows, "two").is_err(), "{name}");
+
+            reopen_in_steps(&kept, &place).unwrap();
+            assert_eq!(fs::read_to_string(&rows).unwrap(), "one", "{name}");
+            assert!(!kept.exists(), "{name}");
+        }
+    }
+
+    #[test]
+    fn returning_file_deletes_none_that_has_taken_its_place() {
+        let root = tempfile::tempdir().unwrap();
+        let [kept, place] = ["kept", "place"].map(|name| root.path().join(name));
+        fs::write(&kept, "old").unwrap();
+        fs::write(&place, "new").unwrap();
+
+        assert!(put_back(&kept, &place).is_err());
+        assert_eq!(fs::read_to_string(kept).unwrap(), "old");
+        assert_eq!(fs::read_to_string(place).unwrap(), "new");
+    }
 }
