@@ -22,6 +22,16 @@ fn find_folder(volume: &Volume) -> Option<String> {
     (volume.driver == "local").then(|| normalize(path))
 }
 
+/// Says why a volume that keeps its data outside the engine's folder gets no copy.
+pub(super) fn explain_exclusion(volume: &Volume) -> String {
+    match find_folder(volume) {
+        Some(folder) => {
+            format!("it binds {folder}; only a local folder that the Compose file names and writes to gets a copy")
+        }
+        None => "it keeps its data in a plugin or on a device".to_owned(),
+    }
+}
+
 /// A start with each bound volume as a mount of its folder, for the checks of host paths.
 pub(super) fn with_host_paths(spec: &StartSpec) -> StartSpec {
     let mut spec = spec.clone();

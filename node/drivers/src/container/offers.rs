@@ -22,6 +22,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::bound_volumes::explain_exclusion;
 use super::calls::{call, describe_error, status};
 use super::engine::Engine;
 use super::report::is_local;
@@ -358,8 +359,8 @@ impl Drivers {
         for (name, since) in &transfer.roots {
             let (path, volume) = locate(&docker, name).await?.unzip();
             let volume = volume.flatten();
-            if volume.as_ref().is_some_and(|volume| !is_local(volume)) {
-                return Err(OfferError::Unfit(name.clone(), "it keeps its data in a plugin or on a device".to_owned()));
+            if let Some(volume) = volume.as_ref().filter(|volume| !is_local(volume)) {
+                return Err(OfferError::Unfit(name.clone(), explain_exclusion(volume)));
             }
             self.shared.engine.write_owed_mark(name, path.clone()).await?;
             roots.push(OfferedRoot {
