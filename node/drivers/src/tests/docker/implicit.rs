@@ -5,7 +5,7 @@ use std::fs;
 use dunlin_core::contract::{DataOrigin, DriverCommand, StartFailure, StartSpec};
 use dunlin_core::data::deploy::{Inquiry, Occasion, copy_name};
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{AllocId, DataOwner, Purpose, ServiceName, StackName, VolumeName};
+use dunlin_gossip::model::{AllocId, DataOwner, FaultKind, Purpose, ServiceName, StackName, VolumeName};
 use dunlin_test_host::engine::{containers, docker};
 use dunlin_test_host::wait::until_true;
 
@@ -185,6 +185,28 @@ async fn changed_copy_of_an_earlier_version_is_reported_and_mounted() {
     assert_eq!(host.first_write().await.volume.0, copy.display().to_string());
     let spec = with_file(&host, &image.name, "", "{}", false);
     assert_eq!(last_line(&mut host, spec).await, "certificates");
+}
+
+#[tokio::test]
+async fn volume_is_unprotected_until_the_container_with_its_holders_name_is_removed() {
+    let Some(image) = image("volume_is_unprotected_until_the_container_is_removed", &[]) else { return };
+    let host = Host::new().await;
+    let label = format!("dunlin.node={}", host.node());
+    let volume = format!("unprotected-{}", host.node());
+    let holder = format!("dunlin-keeps-{volume}-{:?}", host.drivers.shared.engine.node());
+    docker(&["volume", "create", "--label", &label, &volume]).unwrap();
+    docker(&["create", "--name", &holder, &image.name, "true"]).unwrap();
+
+    host.drivers.command(DriverCommand::Protect([VolumeName(volume.clone())].into()));
+    let list_unprotected = || host.drivers.faults().list_subjects(FaultKind::VOLUME_UNPROTECTED);
+    until_true("the fault", TIMEOUT, async || list_unprotected() == [volume.as_str()]).await;
+
+    docker(&["rm", &holder]).unwrap();
+    // The next periodic cleanup would come only in half a minute.
+    host.drivers.shared.engine.implicit.request_cleanup();
+    until_true("the fault to end", TIMEOUT, async || list_unprotected().is_empty()).await;
+    assert_eq!(containers(&label).len(), 1);
+    assert_eq!(host.drivers.remove_volume(&volume).await, Ok(()));
 }
 
 #[tokio::test]
