@@ -27,6 +27,7 @@ pub(crate) use links::{find_link, name_folder};
 
 use super::calls::{call, describe_error};
 use super::engine::Engine;
+use super::engine::journals::records::set_archive_aside;
 use super::implicit::find_content;
 use crate::blocking::blocking;
 use crate::paths::read_head;
@@ -156,9 +157,9 @@ impl Engine {
             let containers = call(self.list_labelled(docker, Vec::new())).await?;
             self.save_journals_of(docker, file, &alone).await?;
             if is_in_use(&containers, &volume.0) {
-                // Another service has continued without this journal.
+                // Another service has continued without this journal, so no later start may apply it.
                 if let Some(archive) = self.find_archive(file.as_ref()).await? {
-                    self.report_journal(file, &archive);
+                    self.report_journal(file, &blocking(move || set_archive_aside(&archive)).await?);
                 }
             } else {
                 let folder = JournalFolder::new(&self.dirs.journals(), &volume.0, place.clone(), path.name(), file);

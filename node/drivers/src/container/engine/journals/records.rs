@@ -132,6 +132,16 @@ pub(super) fn remove_archive(archive: &Path) -> io::Result<()> {
     File::open(archive.with_file_name(""))?.sync_all()
 }
 
+/// Renames an archive so that no start unpacks it, and returns its new path.
+pub(crate) fn set_archive_aside(archive: &Path) -> io::Result<PathBuf> {
+    let mut paths = (1_u32..).map(|number| archive.with_extension(format!("set-aside-{number}.tar")));
+    let path = paths.find(|path| !path.exists()).ok_or(ErrorKind::AlreadyExists)?;
+    fs::rename(archive, &path)?;
+    ignore_missing(fs::remove_file(archive.with_extension("saved")))?;
+    File::open(archive.with_file_name(""))?.sync_all()?;
+    Ok(path)
+}
+
 /// Lists the containers' mounts of a file. A damaged record fails only its own replica, which reports it.
 fn list_mounts_of(folder: &Path, id: FileId) -> io::Result<Vec<MountedFile>> {
     let names = list_names(folder)?.into_iter().filter(|name| name.ends_with(".mounted"));
@@ -235,7 +245,7 @@ impl MountedFile {
         }
 
         let archive = folder.join(self.name("tar"));
-        let displaced = if archive.try_exists()? { Some(self.set_aside(folder)?) } else { None };
+        let displaced = if archive.try_exists()? { Some(set_archive_aside(&archive)?) } else { None };
         write_durably(&folder.join(self.name("saved")), &self.state)?;
         fs::rename(partial, &archive)?;
         File::open(folder)?.sync_all()?;
@@ -256,15 +266,7 @@ impl MountedFile {
         // The journal may fit, but its record is damaged.
         let remedy = "move this file away to start without the journal, which is then set aside";
         read_record::<FileState>(folder, &self.name("saved"), remedy)?;
-        self.set_aside(folder).map(Some)
-    }
-
-    fn set_aside(&self, folder: &Path) -> io::Result<PathBuf> {
-        let mut paths = (1_u32..).map(|number| folder.join(self.name(&format!("set-aside-{number}.tar"))));
-        let path = paths.find(|path| !path.exists()).ok_or(ErrorKind::AlreadyExists)?;
-        fs::rename(folder.join(self.name("tar")), &path)?;
-        remove_durably(folder, &self.name("saved"))?;
-        Ok(path)
+        set_archive_aside(&archive).map(Some)
     }
 }
 
