@@ -23,13 +23,13 @@ pub enum CopyError {
     /// The receiver's disk has no room, with this message.
     #[error("{0}")]
     PeerFull(String),
-    /// The other side has sent something that makes no sense here.
+    /// The other side has sent a message that the protocol does not allow at this point.
     #[error("the other agent sent an unexpected message")]
     Protocol,
     /// A copy would lack the files of another file system.
     #[error("{0:?} is a mount point, which cannot be copied")]
     MountPoint(PathBuf),
-    /// A path is beyond the limits of a copy. This is its beginning, because no message has room for all of it.
+    /// A path exceeds the limits of a copy. The value is the start of the path, because no message has room for all.
     #[error("a path is too long to be copied; shorten or delete it below {0:?}")]
     PathTooLong(PathBuf),
     /// A copy could not be renamed into this folder.
@@ -38,10 +38,10 @@ pub enum CopyError {
     /// The data is not on this host.
     #[error("{0:?} is on a network or FUSE file system, which cannot be copied")]
     NotLocal(PathBuf),
-    /// The data has changed during the last pass.
+    /// The data has changed during the last cut, for which all writers had to be stopped.
     #[error("{0:?} changed while its services were stopped; stop the program that writes there")]
     Changed(PathBuf),
-    /// The last pass would stop the services for too long.
+    /// The last cut would stop the services for too long: for this many seconds.
     #[error("reading the files that change takes {0} s, and the services would be stopped that long")]
     TooSlow(u64),
     /// The finished copy differs from the original.
@@ -50,13 +50,13 @@ pub enum CopyError {
     /// A check has found that the copy is not what was sent.
     #[error("the copy of {0:?} was damaged on the standby")]
     Damaged(PathBuf),
-    /// The receiver takes no cuts, because it cannot keep its version of files that the home may have damaged.
+    /// The receiver accepts no cuts, because it cannot save its own version of files that the home may have damaged.
     #[error("{0} may be damaged on the home, and the earlier bytes cannot be saved: {1}")]
     HoldsGoodVersion(dunlin_gossip::model::ChangedFiles, Box<Self>),
     /// A check has found a change of the original that no event or stamp revealed.
     #[error("{0:?} had changed unnoticed")]
     MissedWrite(PathBuf),
-    /// Another folder, or an earlier state of the same one, has taken the place of a root.
+    /// Another folder, or an earlier state of the root itself, has taken the place of a root.
     #[error("{0:?} was replaced")]
     Replaced(PathBuf),
     /// The changes that wait for a cut take too much room on the receiver.
@@ -65,7 +65,7 @@ pub enum CopyError {
     /// A root has more bytes than the limit for automatic protection.
     #[error("it is larger than {} GB", .0 / 1_000_000_000)]
     TooLarge(u64),
-    /// A root cannot get the mark that tells it from an older state of itself.
+    /// A root cannot get the mark that distinguishes its current state from older states.
     #[error("{0:?} needs a file system with extended attributes, and an agent that is root")]
     CannotMark(PathBuf),
     /// The writers cannot be found or frozen.
@@ -100,7 +100,7 @@ pub enum CopyError {
     /// The destination holds other data.
     #[error("{0:?} holds other data")]
     Occupied(PathBuf),
-    /// No copy can take the place of data that Linux refuses to rename.
+    /// The data that a copy would replace is immutable or append-only, so Linux refuses to rename it.
     #[error("{0:?} is immutable or append-only, so it cannot be replaced; allow that with `chattr -ia`")]
     Immutable(PathBuf),
     /// The finished copy is gone.
@@ -118,7 +118,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Turns the errors that tell of a bad file into `None`. A target that cannot be reached says nothing about its files.
+/// Turns the errors of a damaged file into `None`. An error of the target stays an error, because a target that cannot
+/// be reached says nothing about its files.
 pub(crate) fn ignore_damage<T>(result: Result<T, CopyError>) -> Result<Option<T>, CopyError> {
     match result {
         Err(error @ CopyError::Target(_)) => Err(error),

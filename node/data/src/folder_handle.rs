@@ -10,7 +10,7 @@ use crate::send::watcher::{FSID, open_handle, read_handle};
 use crate::staging::{CopyId, find_folder, is_staging_name};
 use crate::tree::Entry;
 
-/// The kernel's handle of a folder. It outlasts renames and boots.
+/// The kernel's handle of a folder, which stays valid across renames and reboots.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FolderHandle {
     bytes: Vec<u8>,
@@ -27,8 +27,8 @@ impl FolderHandle {
         Ok(Self { bytes: read_handle(&folder)?[FSID..].to_vec(), id: CopyId::of(&folder.metadata()?) })
     }
 
-    /// The present path of the folder, if it has left `old_path`. None if it is deleted or has become a copy, or if the
-    /// agent may not open handles, as in an unprivileged LXC.
+    /// The present path of the folder, if it has left `old_path`. `None` if the folder is deleted or is now in a
+    /// staging folder, or if the agent may not open handles, as in an unprivileged LXC.
     #[must_use]
     pub fn find_new_path(&self, old_path: &Path) -> Option<PathBuf> {
         let is_at = |path: &Path| fs::metadata(path).is_ok_and(|found| CopyId::of(&found) == self.id);
@@ -36,7 +36,7 @@ impl FolderHandle {
             return None;
         }
 
-        // No rename leaves its mount, so the rest of the old path leads there.
+        // A rename cannot leave its mount, so the part of the old path that still exists is on the folder's mount.
         let mount = File::open(find_folder(old_path)).ok()?;
         let folder = open_handle(&mount, &self.bytes).and_then(Entry::new).ok()?;
         fs::read_link(folder.alias()).ok().filter(|path| is_at(path) && !path.iter().any(is_staging_name))

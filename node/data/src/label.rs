@@ -24,7 +24,8 @@ fn read_label(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Gives all entries of the copy in a staging folder the label of `place`, if that has one and the copy has another.
+/// Gives all entries of the copy in `staging` the label of `place`. Does nothing if `place` has no label, or the root
+/// of the copy has that label already.
 ///
 /// # Errors
 /// A label cannot be read or written.
@@ -38,7 +39,7 @@ pub fn inherit_label(staging: &Path, place: &Path) -> Result<(), CopyError> {
         return Ok(());
     }
 
-    // The root comes last, so that its label vouches for all others after a crash.
+    // The root is labelled last, so that after a crash a labelled root shows that all entries are labelled.
     let set_label = |entry: &Entry| rustix::fs::setxattr(entry.alias(), LABEL, &label, XattrFlags::empty()).at(staging);
     walk(&root, staging, |path, entry| if path.as_os_str().is_empty() { Ok(()) } else { set_label(entry) })?;
     rustix::fs::syncfs(root.open_for_reading().at(staging)?).at(staging)?;

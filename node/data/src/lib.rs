@@ -1,8 +1,9 @@
 //! Copies folders and files to another host, exactly, while an application writes to them.
 //!
-//! A [`Sender`] makes *cuts* of its roots: states that they really had, as after a power cut. A [`GroupCopy`] on the
-//! other host holds the last whole cut as plain files, and earlier ones as points of history. [`install`] renames such
-//! a copy to its place. A [`Target`] holds backups of points. `docs/src/design/cuts.md` explains how a cut is made.
+//! A [`Sender`] makes *cuts* of its roots: states that the roots really had, as after a power cut. A [`GroupCopy`] on
+//! the other host holds the last whole cut as plain files, and earlier cuts as points of history. [`install`] renames
+//! such a copy to its place. A [`Target`] holds backups of points. `docs/src/design/cuts.md` explains how a cut is
+//! made.
 //!
 //! Every call blocks. This package opens no sockets, and does not decide what is copied where.
 
@@ -51,7 +52,7 @@ pub use staging::{
 };
 pub use wire::Channel;
 
-/// Lowers the priority of this thread for good, and of the threads that it starts.
+/// Permanently lowers the priority of this thread, and of the threads that it starts.
 pub fn lower_priority() {
     let _stays_as_it_is = rustix::process::nice(10);
 }
@@ -62,7 +63,7 @@ fn now() -> dunlin_gossip::time::Wall {
     dunlin_gossip::time::Wall(dunlin_gossip::time::millis(since_1970))
 }
 
-/// Tells this boot of the host from all others.
+/// Returns a number that identifies the current boot of the host.
 fn identify_boot() -> std::io::Result<u64> {
     std::fs::read("/proc/sys/kernel/random/boot_id").map(|id| dunlin_gossip::hash::hash64(&id))
 }

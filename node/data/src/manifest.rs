@@ -1,7 +1,7 @@
 //! The digests of all entries of a cut, which a home keeps on its own disk.
 //!
-//! After a takeover, they show whether the old home has written anything since that cut. Times would not: a power cut
-//! can keep a file's synced content and drop its new time.
+//! After a takeover, the digests show whether the old home has written anything since that cut. The times of files
+//! would not show it: a power cut can keep a file's synced content and drop its new time.
 //!
 //! The file is a log: a header, all entries of one cut, and then the changed entries of each later cut. A cut is logged
 //! only after its receiver has confirmed it. So a log that has lost its end still describes a state that was copied.
@@ -30,13 +30,13 @@ use crate::wire::{Shape, WirePath};
 
 /// The longest record. A header has up to 64 paths.
 const MAX_RECORD: u32 = 1 << 20;
-/// A log is written anew once it has this many records more than twice those of its first cut.
+/// A log is rewritten once it exceeds twice the records of its first cut by this many records.
 const SLACK: u64 = 10_000;
 
-/// The place and the subject of a manifest.
+/// Where a manifest is stored, and which receiver and roots it describes.
 #[derive(Clone, Debug)]
 pub struct Manifest {
-    /// Its file.
+    /// The path of the manifest's file.
     pub path: PathBuf,
     /// The node that receives the cuts.
     pub receiver: NodeId,
@@ -48,7 +48,7 @@ impl Manifest {
     /// Deletes the files of a manifest.
     ///
     /// # Errors
-    /// It cannot be deleted.
+    /// The manifest cannot be deleted.
     pub fn delete(path: &Path) -> io::Result<()> {
         remove_flag(path);
         fs::remove_file(path)
@@ -62,7 +62,7 @@ enum Record {
         roots: MovedData,
         block_size: u64,
     },
-    /// An entry of the root with this index. Without a digest, it is gone with all below it.
+    /// An entry of the root with this index. No digest means that the entry and all entries below it are gone.
     Entry {
         root: u32,
         path: WirePath,
@@ -72,7 +72,7 @@ enum Record {
     Cut(u64),
 }
 
-/// The digest of an entry. That of a folder omits its attributes, because each temporary file changes its time.
+/// The digest of an entry. A folder's digest omits its attributes, because each temporary file changes its time.
 pub(crate) fn digest_entry(shape: Shape, attributes: u64, blocks: &[Block]) -> u64 {
     let start = mix(shape as u64, if shape == Shape::Folder { 0 } else { attributes });
     blocks.iter().fold(start, |digest, block| mix(digest ^ u64::from(block.index), hash64(&block.hash)))
@@ -88,13 +88,13 @@ pub(crate) struct ManifestLog {
 }
 
 impl ManifestLog {
-    /// Replaces a manifest by one with the cut that `fill` logs.
+    /// Replaces a manifest by a new log, whose first cut `fill` writes.
     pub(crate) fn create(
         manifest: &Manifest,
         block_size: u64,
         fill: impl FnOnce(&mut Self) -> io::Result<()>,
     ) -> io::Result<Self> {
-        // The thread of a stream that has ended may still be writing the same file.
+        // The thread of a stream that has ended may still be writing the file `partial`.
         static CREATING: Mutex<()> = Mutex::new(());
         let _alone = CREATING.lock();
 
@@ -139,7 +139,7 @@ impl ManifestLog {
     }
 }
 
-/// None at the end of a log, and at any damage.
+/// Reads the next record. Returns `None` at the end of the log, and at any damage.
 fn read_record(log: &mut impl Read) -> Option<Record> {
     let mut head = [[0; 4]; 2];
     log.read_exact(head.as_flattened_mut()).ok()?;
@@ -160,9 +160,9 @@ fn list_files(digests: &Digests) -> impl Iterator<Item = &Path> {
 /// The last whole cut of a manifest.
 #[derive(Debug)]
 pub struct LoggedCut {
-    /// Its receiver and its number.
+    /// The receiver and the number of the cut.
     pub id: CutId,
-    /// Its roots.
+    /// The roots of the cut.
     pub roots: MovedData,
     block_size: u64,
     /// When this host last added to the manifest.
@@ -204,7 +204,7 @@ impl LoggedCut {
         Some(Self { id, roots, block_size, logged_at, had_live_tail: has_flag_of_earlier_boot(path), digests })
     }
 
-    /// Judges for how long these places were written after the last state that the receiver has got.
+    /// Estimates for how long `places` were still written after the last state that reached the receiver.
     ///
     /// # Errors
     /// The data cannot be read.
@@ -219,7 +219,7 @@ impl LoggedCut {
         }
 
         let Some(Receipt(received)) = receipt else {
-            // A tail may have brought the writes just after the cut.
+            // A tail may have sent the writes that came just after the cut, so only much later writes count.
             let beyond = changed.duration_since(self.logged_at).ok().filter(|time| *time > MAX_UNCONFIRMED);
             return Ok(beyond.map_or(Overrun::Unknown, |time| Overrun::Seconds(time.as_secs())));
         };

@@ -1,7 +1,7 @@
-//! The side that has the original, and makes the cuts.
+//! The sending side of a copy: it reads the original, and makes the cuts.
 //!
-//! A cut is made in *rounds*. Each round collects hints, and sends the blocks that differ from the copy. The first ones
-//! send the bulk. The last one needs a [`Proof`] that nothing has changed beside it.
+//! A cut is made in *rounds*. Each round collects hints, and sends the blocks that differ from the copy. The first
+//! rounds send the bulk. The last round needs a [`Proof`] that no writer has changed the data while it ran.
 
 mod check;
 mod clones;
@@ -91,7 +91,7 @@ fn read_clock(clock: libc::clockid_t) -> Duration {
 /// A folder or file to copy.
 #[derive(Clone, Debug)]
 pub struct Original {
-    /// Its path.
+    /// The path of the folder or file.
     pub path: PathBuf,
     /// The lineage of the cuts, if it gets the mark of each.
     pub lineage: Option<Lineage>,
@@ -118,7 +118,7 @@ pub struct Sender {
     changed_roots: BTreeSet<usize>,
     /// True if the receiver's last cut is of this stream, and nothing has been sent since.
     is_committed: bool,
-    /// True if the receiver is to hear of the next cut, even if that is empty.
+    /// True if the next cut has to go to the receiver even if it is empty, because a caller waits for it.
     pub is_awaited: bool,
     /// The first of the cuts in a row that have failed, and their number.
     failures: Option<(Instant, u32)>,
@@ -131,7 +131,7 @@ pub struct Sender {
     /// The longest hold. Above [`FREEZE_LIMIT`], each cut freezes all writers.
     pub freeze_limit: Duration,
     last_freeze: Option<(Instant, FreezeCause)>,
-    /// The cause of freezes that the receiver has heard last.
+    /// The cause of freezes that was last reported to the receiver.
     reported_freeze: Option<String>,
     /// The time that the last round before a proof has taken.
     round_took: Duration,
@@ -139,9 +139,9 @@ pub struct Sender {
     changed_at: Instant,
     replied_at: Instant,
     committed_at: Instant,
-    /// The receiver's trouble with its history, as of the last commit.
+    /// The receiver's error in saving its history, as of the last commit.
     history_error: Option<String>,
-    /// The checks of the entries that were written, and of all entries.
+    /// The two passes of the check: over the entries that were written, and over all entries.
     passes: [Pass; 2],
     check: Check,
     /// The last scan of the writers' files, and the time before it.
@@ -150,11 +150,11 @@ pub struct Sender {
     foreign: ForeignFiles,
     /// When a process outside the containers last wrote while they were frozen.
     freeze_spoilt_at: Option<Instant>,
-    /// During a rest: the root, path and process of each file that a writer has closed since its start.
+    /// During a rest: the root, path and process of each file that a writer has closed since the rest began.
     closings: Option<Vec<(usize, PathBuf, u32)>>,
     /// The scan of the containers at the start of the last rest.
     held: OpenFiles,
-    /// The files that processes outside the containers open too briefly for a scan. They are read behind guards.
+    /// The files that processes outside the containers open too briefly for a scan to see. These files get guards.
     closed_by_foreigners: BTreeSet<Inode>,
     guards: Guards,
     /// True if a rest has overlooked a changed file, so that the next cut has to watch the openings of files.
@@ -164,9 +164,9 @@ pub struct Sender {
     /// True if a tail is to follow the next cut.
     pub wants_tail: bool,
     tail: Option<Tail>,
-    /// The reason for a missing tail that the receiver has heard last.
+    /// The reason for a missing tail that was last reported to the receiver.
     tail_obstacle: Option<String>,
-    /// For each root, the parents that the receiver has heard last. Empty if it does not take any.
+    /// For each root, the parent folders that were last reported. Empty if the receiver does not accept parents.
     reported_parents: Vec<Parents>,
     #[cfg(test)]
     pub(crate) omission: Option<Omission>,
@@ -176,7 +176,7 @@ pub struct Sender {
     pub(crate) avoids_gaps: bool,
     #[cfg(test)]
     pub(crate) always_halts: bool,
-    /// Most tests make too many cuts for a scan of all processes in each.
+    /// Skips the scans of the host, because most tests make too many cuts for a scan of all processes in each.
     #[cfg(test)]
     pub(crate) ignores_host: bool,
     pub(crate) max_compared: u64,
@@ -347,7 +347,7 @@ impl Sender {
     }
 
     fn make_last_cut(&mut self) -> Result<(), CopyError> {
-        // Write events name the last changes at once. The receiver stores those while this side reads the files.
+        // Write events name the last changes at once, so the receiver can store them while the sender rereads files.
         let has_head_start = self.is_committed && self.sources.iter().any(|source| !source.followed.is_empty());
         if has_head_start {
             self.try_cut()?;
@@ -450,7 +450,7 @@ impl Sender {
         Ok(())
     }
 
-    /// The events of fanotify. None if they are unknown, so that all roots have to be walked.
+    /// Takes the events of fanotify. Returns `None` if they are unknown, so that all roots have to be walked.
     fn drain_events(&mut self, roots: &[Entry]) -> Option<Events> {
         let events = self.watcher.as_mut()?.drain(roots).ok()?;
         if let Some(closings) = &mut self.closings {
@@ -503,7 +503,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Describes the folders above each root, if they have changed. The receiver needs them when this host is dead.
+    /// Queues the changed descriptions of the folders above the roots. The receiver needs them if this host dies.
     fn queue_parents(&mut self) {
         for (source, reported) in self.sources.iter().zip(&mut self.reported_parents) {
             match Parents::read(&source.path) {

@@ -19,16 +19,16 @@ use crate::tree::Entry;
 
 /// The name of the copy in its staging folder.
 pub(crate) const DATA: &str = "data";
-/// The name of a host path's staging folder is this and 16 hexadecimal digits, perhaps with an extension.
+/// The prefix of the name of a host path's staging folder. 16 hexadecimal digits follow, and perhaps an extension.
 pub const STAGING_PREFIX: &str = ".dunlin-copy-";
-/// A copy leaves this share of its disk free.
+/// The percentage of its disk that a copy leaves free.
 const RESERVE_PERCENT: u64 = 10;
 /// The most bytes that a small file takes beyond its size. ZFS reports far larger blocks, and does not fill them.
 const MAX_WASTE: u64 = 4_096;
-/// The name of the folder with which a rename or a change is tried.
+/// The name of the temporary folder that tests whether a rename or a change is possible.
 pub(crate) const PROBE: &str = ".dunlin-move-probe";
 
-/// Tells a copy from anything else at its paths. The inode's number would not, because ext4 reuses it at once.
+/// Identifies a copy wherever it is renamed to. The inode's number alone cannot, because ext4 reuses it at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CopyId {
     inode: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Staging {
 }
 
 impl Staging {
-    /// Opens a staging folder, and creates it and the folders above it if they are missing. All of these are private.
+    /// Opens a staging folder. Creates the folder and its missing parents, all with mode 0700.
     pub(crate) fn open(path: &Path) -> Result<Self, CopyError> {
         DirBuilder::new().recursive(true).mode(0o700).create(parent(path)).at(parent(path))?;
         match DirBuilder::new().mode(0o700).create(path) {
@@ -119,7 +119,7 @@ impl Staging {
     }
 }
 
-/// True for the name of a staging folder. One can lie within data, and is no part of it.
+/// True for the name of a staging folder. A staging folder can lie within data, but is no part of that data.
 #[must_use]
 pub fn is_staging_name(name: &OsStr) -> bool {
     let rest = name.as_encoded_bytes().strip_prefix(STAGING_PREFIX.as_bytes());
@@ -143,8 +143,8 @@ pub(crate) fn are_on_different_mounts(one: &Path, other: &Path) -> bool {
     fs::rename(one.join(&name), other.join(&name)).is_err_and(|error| error.kind() == ErrorKind::CrossesDevices)
 }
 
-/// Chooses the folder that gets the staging folder for a host path: `own`, or else the top of that path's file system.
-/// Beside the path, the copy would end up in images, commits and web roots.
+/// Chooses the parent of the staging folder for a host path: `own` if a rename from there is possible, or else the top
+/// of the path's file system. Right beside the path, the copy would end up in images, commits and web roots.
 #[must_use]
 pub fn choose_staging_parent<'a>(destination: &'a Path, own: &'a Path) -> &'a Path {
     let folder = find_folder(parent(destination));
@@ -157,7 +157,7 @@ pub fn choose_staging_parent<'a>(destination: &'a Path, own: &'a Path) -> &'a Pa
 /// Checks that a copy could be renamed from a staging folder to `destination`, once the folders above that exist.
 ///
 /// # Errors
-/// It is a mount point, or on another mount.
+/// `destination` is a mount point, or on another mount than `staging`.
 pub fn check_destination(staging: &Path, destination: &Path) -> Result<(), CopyError> {
     let result = Staging::open(staging)?.try_rename(destination);
     let _is_renamed = fs::remove_dir(staging.join(PROBE));
@@ -165,10 +165,11 @@ pub fn check_destination(staging: &Path, destination: &Path) -> Result<(), CopyE
     result
 }
 
-/// Checks that an installation could rename the data at a place. At a mount point, it renames each entry instead.
+/// Checks that the data at `place` can be renamed to make room for a copy. A mount point cannot be renamed, so there
+/// the entries in it are checked too.
 ///
 /// # Errors
-/// One of them is immutable or append-only, or the mount point cannot be read.
+/// The place or such an entry is immutable or append-only, or the mount point cannot be read.
 pub fn check_replaceable(place: &Path) -> Result<(), CopyError> {
     let mut renamed = vec![place.to_owned()];
     if crate::mount_point::is_mount_point(place) {
@@ -178,7 +179,7 @@ pub fn check_replaceable(place: &Path) -> Result<(), CopyError> {
     renamed.into_iter().find(|path| is_immutable(path)).map_or(Ok(()), |path| Err(CopyError::Immutable(path)))
 }
 
-/// True after `chattr +i` or `chattr +a`.
+/// True if an entry is immutable (`chattr +i`) or append-only (`chattr +a`).
 pub(crate) fn is_immutable(path: &Path) -> bool {
     let status = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
     status.is_ok_and(|status| status.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND))
@@ -229,7 +230,7 @@ pub fn is_occupied(path: &Path) -> Result<bool, CopyError> {
 /// Renames a copy from its staging folder to `destination`. Other data there is renamed to `aside`.
 /// Returns true if there was such data. After a crash at any step, the same call completes the work.
 ///
-/// The missing folders above `destination` become as `parents` describes them.
+/// The missing folders above `destination` are created as `parents` describes them.
 ///
 /// # Errors
 /// The copy is gone, or `destination` holds data and there is no `aside`.

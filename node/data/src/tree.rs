@@ -1,7 +1,7 @@
 //! Opens and walks a tree whose names and links a container has chosen.
 //!
-//! Every entry is opened with `O_PATH` below its root, without following a link or crossing a mount. Only then is its
-//! type known, so no pipe or device is ever opened for reading.
+//! Every entry is opened with `O_PATH` below its root, without following a link or crossing a mount. It is opened for
+//! reading only once its type is known, so no pipe or device is ever opened for reading.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -66,7 +66,7 @@ impl Entry {
         }
     }
 
-    /// Keeps the rules of [`Self::open`] before Linux 5.6. A link is opened as itself, so the next step fails.
+    /// Does the work of [`Self::open`] before Linux 5.6. A link is opened without following it, so the next step fails.
     fn open_stepwise(&self, path: &Path, flags: OFlags) -> io::Result<Self> {
         let mount = read_mount_id(&self.handle)?;
         let mut handle = self.handle.try_clone()?;
@@ -91,7 +91,7 @@ impl Entry {
         Ok(rustix::fs::readlinkat(&self.handle, "", Vec::new())?.into_bytes())
     }
 
-    /// True if other paths may lead to the same file.
+    /// True if the entry has several hard links, so that other paths may lead to it.
     pub(crate) fn has_other_names(&self) -> bool {
         !self.metadata.is_dir() && self.metadata.nlink() > 1
     }
@@ -103,12 +103,12 @@ impl Entry {
     /// Opens the entry for reading. It must be a regular file or a folder.
     pub(crate) fn open_for_reading(&self) -> io::Result<File> {
         let open = |flags| rustix::fs::open(self.alias(), OFlags::RDONLY | OFlags::CLOEXEC | flags, Mode::empty());
-        // Only root and the owner may leave the time of access alone.
+        // Only root and the file's owner may use `O_NOATIME`.
         Ok(open(OFlags::NOATIME).or_else(|_| open(OFlags::empty()))?.into())
     }
 
-    /// Opens an entry below this one. None if it is a socket or a staging folder, or is not there. `label` is this
-    /// one's path for messages.
+    /// Opens an entry below this entry. Returns `None` if it is missing, a socket, or in a staging folder. `label` is
+    /// the path of `self` for messages.
     pub(crate) fn find(&self, path: &Path, label: &Path) -> Result<Option<Self>, CopyError> {
         if path.iter().any(is_staging_name) {
             return Ok(None);
@@ -138,7 +138,7 @@ impl Entry {
     }
 }
 
-/// Splits a path that is too long for one call into the longest beginning that is not, and the rest.
+/// Splits a path that is too long for one system call into the longest prefix that fits, and the rest.
 fn split_long_path(path: &Path) -> Option<(&Path, &Path)> {
     let bytes = path.as_os_str().as_bytes();
     let slash = bytes.get(..PATH_MAX)?.iter().rposition(|byte| *byte == b'/').filter(|slash| *slash > 0)?;
@@ -154,9 +154,9 @@ pub(crate) fn check_length(path: &Path, max_bytes: usize, label: &Path) -> Resul
     Ok(())
 }
 
-/// Identifies a file's mount. Its device would not: a bind mount keeps that, and a subvolume has its own.
+/// Identifies a file's mount. The device number cannot: a bind mount shares it, and a subvolume has its own.
 fn read_mount_id(file: &File) -> io::Result<u64> {
-    // The error must not look like that of an entry that has vanished.
+    // The error is wrapped, so that a missing `/proc` is not mistaken for an entry that has vanished.
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).map_err(io::Error::other)?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     id.ok_or_else(|| io::Error::other("the kernel does not name its mount"))
@@ -206,7 +206,7 @@ pub(crate) fn has_vanished(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
 }
 
-/// A digest of the facts about an entry that change with each write, on this host.
+/// The *stamp* of an entry: a digest of its device, inode, size and time of change. It is valid only on this host.
 pub(crate) fn stamp_of(entry: &Entry) -> u64 {
     let metadata = &entry.metadata;
     let changed = [metadata.ctime(), metadata.ctime_nsec()].map(i64::cast_unsigned);
@@ -253,7 +253,7 @@ impl Summary {
         self.stamps.finalize().into()
     }
 
-    /// A digest that an exact copy on another host has too. It does not cover the content.
+    /// A digest that is equal for an exact copy on another host. It does not cover the content of files.
     pub(crate) fn outline(&self) -> [u8; 32] {
         self.outline.finalize().into()
     }

@@ -20,7 +20,7 @@ use crate::error::CopyError;
 use crate::parents::Parents;
 use crate::tree::{Entry, MAX_PATH, MAX_SHORT_PATH};
 
-/// The longest message. The extended attributes of one file are the largest part of any.
+/// The longest message in bytes. The largest messages are those with the extended attributes of a file.
 const MAX_MESSAGE: usize = 1 << 20;
 /// The most hashes in one message.
 pub(crate) const HASHES_PER_MESSAGE: usize = 1_024;
@@ -58,12 +58,12 @@ pub(crate) enum Kind {
     PipeOrDevice { mode: u32, device: u64 },
 }
 
-/// Whether an entry of the copy can be updated in place, and by what.
+/// The type of an entry, as far as it decides whether the entry's copy can be updated in place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Shape {
     Folder,
     File,
-    /// The entry is removed and created again.
+    /// A link, a pipe or a device. Its copy is updated by removing it and creating it again.
     Other,
 }
 
@@ -82,7 +82,7 @@ impl Shape {
 pub(crate) enum Command {
     /// The following commands are about the root with this index.
     Select(u32),
-    /// Asks what the copy has. The original has this many bytes.
+    /// Asks for the entries that the copy has. `bytes` is the size of the original.
     List { bytes: u64, block_size: u64 },
     /// Removes an entry, with everything below it.
     Remove(WirePath),
@@ -94,7 +94,8 @@ pub(crate) enum Command {
     Punch { offset: u64, length: u32 },
     /// Sets the attributes of the open entry, and closes it.
     Close(Attributes),
-    /// Gives an entry another name, of at least `names` in all. No file is written or removed after it in the same cut.
+    /// Gives the entry at `original` the further name `path`. The entry has at least `names` names in all. No file is
+    /// written or removed between this command and the end of its cut.
     HardLink { path: WirePath, original: WirePath, names: u64 },
     /// Declares that the changes so far make a cut.
     Commit(Commit),
@@ -114,11 +115,11 @@ pub(crate) enum Command {
     Sync,
     /// Declares that the changes so far make a state that the originals had.
     Gap,
-    /// Says why the sender has no tail although it should, if so.
+    /// Says why the sender has no tail although it should have one. `None` withdraws the reason.
     TailObstacle(Option<String>),
-    /// Gives a folder a name that is free. The receiver must have allowed that: see [`takes_renames`].
+    /// Renames a folder to an unused name. The receiver must have allowed renames: see [`takes_renames`].
     Rename { from: WirePath, to: WirePath },
-    /// Says whom the sender has lately frozen, and why.
+    /// Says which writers the sender has lately frozen, and why. `None` means that it has frozen none.
     FreezeCause(Option<String>),
     /// Names files by their [`digest_known`], which the next `List` need not read if the last cut has this token.
     Known { token: u64, digests: Vec<u64> },
@@ -135,7 +136,7 @@ pub(crate) enum Command {
 /// empty range with [`Reply::Done`].
 pub(crate) const PARENTS_QUESTION: Range<u32> = Range { start: u32::MAX, end: u32::MAX };
 
-/// The flags that a sender of 0.5.0 needs before it uses gaps, notes and tokens.
+/// The flags that a sender of 0.5.0 needs to see before it uses gaps, notes and tokens. They are always set.
 const FIXED_FLAGS: u32 = 0b1101;
 /// The flag that allows [`Command::Rename`] in a root.
 const TAKES_RENAMES: u32 = 0b0010;
@@ -159,7 +160,7 @@ pub(crate) fn decode_max_path(blocks: &[Block]) -> usize {
 }
 
 impl Command {
-    /// The bytes that it writes to a file.
+    /// The number of bytes that this command writes to a file.
     pub(crate) const fn count_written(&self) -> u64 {
         match self {
             Self::Write { length: size, .. } | Self::WritePacked { size, .. } => *size as u64,
@@ -170,14 +171,14 @@ impl Command {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Commit {
-    /// A cut without changes has the number of the one before it.
+    /// The number of the cut. A cut without changes repeats the number of the previous cut.
     pub(crate) number: u64,
     /// The time from the arrival of the last reply to the cut's moment. So the receiver dates a cut by its own clock,
     /// and never too late.
     pub(crate) after_reply: Duration,
     /// The size of the data.
     pub(crate) bytes: u64,
-    /// True if both sides have been compared whole since the last cut that said so.
+    /// True if a complete check of both sides has ended since the last commit with this flag.
     pub(crate) is_checked: bool,
 }
 
@@ -185,7 +186,7 @@ pub(crate) struct Commit {
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) shape: Shape,
-    /// Its [`Attributes::coarse_digest`].
+    /// The entry's [`Attributes::coarse_digest`].
     pub(crate) attributes: u64,
     /// A digest of a folder's names, or of a link's target.
     pub(crate) names: u64,
@@ -218,7 +219,7 @@ pub(crate) fn digest_known(path: &Path, attributes: u64) -> u64 {
 /// A message of the receiver.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// The first message. The receiver's last cut has this number, or else it is 0.
+    /// The first message, with the number of the receiver's last cut, or 0 if it has no cut.
     Ready(u64),
     /// The copy has this entry, whose attributes have this digest.
     Has(WirePath, Shape, u64),
@@ -226,7 +227,7 @@ pub(crate) enum Reply {
     Blocks(Vec<Block>),
     /// Ends the answer to `List`, `Suspect`, `Sync` or `Seal`.
     Done,
-    /// The cut is on the receiver's disk. Says why the last point of history could not be saved, if so.
+    /// The cut is on the receiver's disk. `history_error` is set if the last point of history could not be saved.
     Committed {
         history_error: Option<String>,
     },
@@ -293,18 +294,18 @@ impl fmt::Debug for Channel {
 }
 
 impl Channel {
-    /// Joins the bytes from the other side and the bytes to it.
+    /// Creates a channel that reads the other side's bytes from `input`, and writes to `output`.
     pub fn new(input: impl Read + Send + 'static, output: impl Write + Send + 'static) -> Self {
         Self { input: BufReader::new(Box::new(input)), output: Box::new(output), spool: Vec::new() }
     }
 
-    /// Adds a message to the spool, and the bytes that follow it. It never waits.
+    /// Adds a message and its payload to the spool. This never waits for the network.
     pub(crate) fn queue(&mut self, message: &impl Serialize, payload: &[u8]) {
         frame(message, &mut self.spool);
         self.spool.extend_from_slice(payload);
     }
 
-    /// Queues a message, and sends the spool once it is worth that.
+    /// Queues a message, and sends the spool once it has at least `CHUNK` bytes.
     pub(crate) fn send(&mut self, message: &impl Serialize, payload: &[u8]) -> Result<(), CopyError> {
         self.queue(message, payload);
         if self.spool.len() >= CHUNK {
@@ -348,7 +349,7 @@ impl Channel {
         }
     }
 
-    /// Returns the receiver's reason instead of an error of the stream, if the receiver has closed it.
+    /// Replaces an error of the stream by the receiver's own reason, if the receiver has sent one before it closed.
     pub(crate) fn explain(&mut self, error: CopyError) -> CopyError {
         if !matches!(error, CopyError::Stream(_)) {
             return error;

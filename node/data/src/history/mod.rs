@@ -3,8 +3,8 @@
 //! `restic --repo FOLDER/repository --password-file FOLDER/password` reads it without dunlin. In a snapshot, a volume
 //! lies at `/volumes/NAME` and a host path at `/host/PATH`.
 //!
-//! A save makes packs durable, then their index files, and then the snapshot. A prune removes them in the reverse
-//! order. No file changes once it has its name, so an interruption leaves only unused files behind.
+//! A save makes packs durable, then their index files, and then the snapshot. A prune removes these files in the
+//! reverse order. No file changes once it has its name, so an interruption leaves only unused files behind.
 
 pub(crate) mod backup;
 mod cache;
@@ -43,9 +43,9 @@ pub use self::storage::{FolderStorage, Storage};
 use crate::error::{AtPath as _, CopyError};
 use crate::parents::ParentsByRoot;
 
-/// The size of a chunk. A changed page of a database costs one.
+/// The size of a chunk in bytes. Each changed page of a database adds a whole chunk to the history.
 const CHUNK: u64 = 64 * 1024;
-/// The files beside the repository with ids, one a line: of suspect points, and of those whose marks do not count.
+/// Files beside the repository with one id a line: the suspect points, and the points whose marks are dismissed.
 const SUSPECT: &str = "suspect";
 const DISMISSED: &str = "dismissed";
 const REPOSITORY: &str = "repository";
@@ -60,7 +60,7 @@ pub enum HistoryError {
     /// No pack holds the blob with this id.
     #[error("the repository is damaged: the object {0} is missing")]
     Missing(String),
-    /// The blob with this id is intact, but makes no sense as a folder.
+    /// The blob with this id is intact, but does not describe a valid folder.
     #[error("the repository is damaged: the object {0} describes no valid folder")]
     InvalidTree(String),
     /// The password in this file opens no key.
@@ -72,13 +72,13 @@ pub enum HistoryError {
          `dunlin backup add PATH` on its host; if that fails too, run `dunlin backup rm NAME` first"
     )]
     NoBackups,
-    /// A backup's target has another key.
+    /// The given key does not open the backups on a target.
     #[error("the key is wrong; give the one that `dunlin backup add` printed for this target")]
     WrongKey,
-    /// A new target holds backups.
+    /// A target that is being added holds backups or other files already.
     #[error("the target holds backups or other files; give the backups' key with --key-file, or choose another path")]
     HasBackups,
-    /// The node with this name changes the target.
+    /// The node with this name holds the lock of the target.
     #[error("{0} is working on the target; if that node has failed, its lock ends within 5 minutes")]
     Locked(String),
     /// No point has this id.
@@ -98,7 +98,7 @@ pub enum HistoryError {
     Shrunk(PathBuf),
 }
 
-/// A folder with a repository and its password. Only one value may exist for a folder: it takes no locks.
+/// A folder with a repository and its password. Only one `History` may exist for a folder, because it takes no locks.
 #[derive(Debug)]
 pub(crate) struct History {
     folder: PathBuf,
@@ -118,8 +118,8 @@ impl History {
         Ok(Self { folder: folder.to_owned(), repository })
     }
 
-    /// Lists the points in a folder, oldest first. It writes nothing, and may run beside any other call.
-    /// Damaged snapshots are left out, so that they do not hide the others; [`Self::remove`] reports them.
+    /// Lists the points in a folder, oldest first. This writes nothing, and may run during any other call. Damaged
+    /// snapshots are left out, so that they do not hide intact ones; [`Self::remove`] reports them.
     ///
     /// # Errors
     /// The repository cannot be opened or read.
@@ -212,7 +212,7 @@ impl History {
         prune::prune(&self.repository)
     }
 
-    /// Flags the existing points whose data is of the moment `since` or later.
+    /// Flags as suspect the existing points whose data is from `since` or later.
     ///
     /// # Errors
     /// The list of suspect points cannot be written.
@@ -224,7 +224,7 @@ impl History {
         self.write_ids(DISMISSED, |point| point.marks.is_empty() || ids.contains(&point.id))
     }
 
-    /// Adds a set-aside point with the files of another.
+    /// Adds a set-aside point that has the files of the point `id`.
     pub(crate) fn set_aside(&mut self, id: &str, host: &str) -> Result<Point, CopyError> {
         let original = self.list_points()?.into_iter().find(|point| point.id == id);
         let original = original.ok_or_else(|| HistoryError::NoPoint(id.to_owned()))?;
@@ -238,7 +238,7 @@ impl History {
         self.repeat(point, host)
     }
 
-    /// Adds a point from before a deletion with the files of the newest hourly point, unless that is one.
+    /// Stores the newest hourly point again, flagged as preceding a deletion, unless it has that flag already.
     pub(crate) fn repeat_before_deletion(&mut self, host: &str) -> Result<(), CopyError> {
         let hourly = self.list_points()?.into_iter().filter(|point| point.kind == PointKind::Hourly);
         if let Some(newest) = hourly.max_by_key(|point| (point.saved_at, point.precedes_deletion))
@@ -249,7 +249,7 @@ impl History {
         Ok(())
     }
 
-    /// Stores a changed point under a new id. It keeps its time of save, on which later saves rely.
+    /// Stores a changed point under a new id. The point keeps its `saved_at`, because later saves rely on that time.
     fn repeat(&mut self, point: Point, host: &str) -> Result<Point, CopyError> {
         let Snapshot { tree, parents, .. } = self.load_snapshot(parse_id(&point.id)?)?;
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree, parents))?.to_string();
@@ -265,8 +265,8 @@ impl History {
         diff::list_changes(&packs::Index::load(&self.repository)?, trees, &point.volumes)
     }
 
-    /// Emits the commands that build a root of a point, or a folder or file within a host path, where nothing is yet.
-    /// A `Write` comes with its bytes. After an error, the commands so far make an incomplete tree.
+    /// Emits the commands that build a root of a point, or a folder or file within a host path, in an empty place. A
+    /// `Write` comes with its bytes. After an error, the commands so far make an incomplete tree.
     pub(crate) fn read(&self, id: &str, volume: &VolumeName, emit: read::Emit<'_>) -> Result<(), CopyError> {
         let snapshot = self.load_snapshot(parse_id(id)?)?;
         read::read_volume(&packs::Index::load(&self.repository)?, &snapshot, volume, emit)
@@ -288,7 +288,7 @@ fn open_repository(folder: &Path) -> Result<Option<Repository>, CopyError> {
     Ok(Some(repository.ok_or(HistoryError::WrongPassword(path))?))
 }
 
-/// Creates a password and a repository. The repository gets its name last, so a crash leaves none or a whole one.
+/// Creates a password and a repository. The repository gets its name last, so a crash leaves no partial repository.
 fn create_repository(folder: &Path) -> Result<Repository, CopyError> {
     let location = locate_repository(folder).with_folder("repository.partial");
     let partial = folder.join(&location.folder);
@@ -296,7 +296,7 @@ fn create_repository(folder: &Path) -> Result<Repository, CopyError> {
     for name in [DATA, INDEX, SNAPSHOTS, "locks"] {
         storage::create_folder(&partial.join(name)).at(&partial)?;
     }
-    // An earlier password may open a repository that an operator has moved away.
+    // An existing password is kept, because it may open a repository that an operator has moved away.
     let path = folder.join(PASSWORD);
     if !path.try_exists().at(&path)? {
         location.storage.write(PASSWORD, draw_password().at(&path)?.as_bytes()).at(&path)?;

@@ -20,7 +20,7 @@ use crate::wire::{Command, Description, Reply, Shape, WirePath, digest_names};
 /// The most entries and bytes of one slice. With a slice every 5 s, that is 5 million files or 2 TB a week.
 const SLICE_ENTRIES: usize = 64;
 const SLICE_BYTES: u64 = 16 << 20;
-/// A tail waits for the slice, and its busy data has a cut each second.
+/// The most bytes of one slice beside a busy tail. The tail waits for the slice, and busy data has a cut each second.
 const TAIL_SLICE_BYTES: u64 = 4 << 20;
 /// The pauses between passes over the entries that were written, and over all entries.
 const WRITTEN_PAUSE: Duration = Duration::from_secs(30 * 60);
@@ -38,7 +38,7 @@ struct Cursor {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Pass {
     covers_all: bool,
-    /// The time since the boot at which it begins.
+    /// The time since boot at which the pass begins.
     due: Duration,
     cursor: Cursor,
 }
@@ -199,10 +199,10 @@ impl Sender {
 /// The progress of the pass over all entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Check {
-    /// The pass is not due, or nobody waits for it.
+    /// The pass is not due, or no caller waits for its result.
     Routine,
     Asked,
-    /// The next cut judges its last suspects, and tells the receiver.
+    /// The pass has ended. The next cut decides on the remaining suspects, and tells the receiver.
     Ended {
         was_asked: bool,
     },

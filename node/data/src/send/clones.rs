@@ -20,9 +20,9 @@ use crate::tree::{Entry, Identity};
 const STEP: u64 = 16 << 20;
 /// A clone is slow if it takes longer than this, and longer than hashing the file at a byte a nanosecond.
 const QUICK: Duration = Duration::from_millis(50);
-/// After a slow clone, its file is hashed for this many times as long, which lasts for about five cuts.
+/// After a slow clone, its file is hashed instead for this multiple of the clone's time, which is about five cuts.
 const SLOW_PAUSE: u32 = 500;
-/// After a failed clone, its file is hashed for this long.
+/// After a failed clone, its file is hashed instead of cloned for this long.
 const FAILED_PAUSE: Duration = Duration::from_secs(60);
 
 /// Clones the files of one root.
@@ -30,7 +30,7 @@ const FAILED_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Cloner {
     /// The folders to create a clone in. The root comes last, because inotify reports even a file without a name.
     folders: Vec<PathBuf>,
-    /// The files that are not cloned before a time.
+    /// The files whose cloning is paused, each with the end of its pause.
     paused: BTreeMap<Identity, Instant>,
     has_warned: bool,
 }
@@ -51,8 +51,8 @@ impl Cloner {
         !self.folders.is_empty() && self.paused.get(&file.identity()).is_none_or(|until| *until <= Instant::now())
     }
 
-    /// Clones a file that [`Self::accepts`]. None if that fails, or the deadline comes first. `held_bytes` is the size
-    /// of the other clones.
+    /// Clones a file that [`Self::accepts`]. Returns `None` if cloning fails, or the deadline comes first. `held_bytes`
+    /// is the size of the other clones of this round.
     pub(super) fn clone_file(
         &mut self,
         file: &Entry,

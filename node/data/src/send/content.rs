@@ -21,12 +21,12 @@ use crate::write_events::{FileWatch, Written};
 
 /// The most files of a root that are followed.
 const MAX_FOLLOWED: usize = 320;
-/// Gaps also follow files of this size that stay open, while the root has fewer followed files than that.
+/// For a search for a gap, open files of this size are followed too, up to `MAX_FOLLOWED_WITH_SMALL` files in a root.
 const SMALL: u64 = 64 << 10;
 const MAX_FOLLOWED_WITH_SMALL: usize = 64;
 /// A file is no longer followed after this long without a write, because the events slow all writes on the host a bit.
 const IDLE: Duration = Duration::from_secs(600);
-/// A followed file of this size is not read whole in the first freeze that asks for it, but right after that freeze.
+/// The first freeze that would have to read a larger followed file whole ends early, and the file is read after it.
 const TOO_LARGE_TO_FREEZE: u64 = 32 << 20;
 /// The most files of a root that one round clones. Each takes a descriptor.
 const MAX_CLONES: usize = 128;
@@ -45,10 +45,10 @@ pub(super) struct Followed {
     watch: FileWatch,
     identity: Identity,
     unread: Unread,
-    /// The ranges of a mapped file since the start of this cut. The kernel reports a page just before it marks it as
-    /// dirty, so a guard can miss it. The next cut guards and reads them once more.
+    /// The ranges that were written in a mapped file since the start of this cut. The kernel reports a page just before
+    /// it marks the page as dirty, so a guard can miss the page. The next cut guards and reads these ranges once more.
     dirtied: Vec<Range<u64>>,
-    /// True if an operation that no range describes may still be in progress. All of it is read once that has ended.
+    /// True if an operation that no range describes may still be in progress. The whole file is read after its end.
     is_in_doubt: bool,
     written_at: Instant,
 }
@@ -86,7 +86,8 @@ impl Followed {
         self.is_in_doubt
     }
 
-    /// A mapped file is never idle, because its first write without events would have it read whole.
+    /// True if the file has had no write for `IDLE`. A mapped file is never idle, because after its first write without
+    /// events it would have to be read whole.
     pub(super) fn is_idle(&self) -> bool {
         self.written_at.elapsed() > IDLE && !self.sees_mapped_writes()
     }
@@ -112,7 +113,7 @@ impl Followed {
         self.is_in_doubt = false;
     }
 
-    /// Keeps the blocks that a round has taken and not finished for the next one.
+    /// Marks these blocks as unread again, because a round has taken them and not finished them.
     fn put_back(&mut self, blocks: &[Range<u32>], block_size: u64) {
         let offset = |index: u32| u64::from(index) * block_size;
         if let Unread::Ranges(ranges) = &mut self.unread {
@@ -158,7 +159,7 @@ pub(super) struct FileState {
     is_settled: bool,
 }
 
-/// The changes of one file. It is opened on the receiver before the first.
+/// Sends the changes of one file. The command that opens the file on the receiver goes out before the first change.
 struct Update<'a, 'b> {
     round: &'a mut Round<'b>,
     root: usize,
@@ -258,7 +259,8 @@ impl Source {
             && self.cloner.accepts(file)
     }
 
-    /// True if a last round is due, and would read the file again. A new file is not deferred, because it takes long.
+    /// True if reading the file can wait, because a last round is due and would read it again. A new file is never
+    /// deferred, because sending it takes long.
     fn should_defer(&self, round: &Round<'_>, path: &Path, file: &Entry) -> bool {
         let Some(copied) = self.index.get(path).filter(|copied| copied.stamp != 0) else { return false };
         let is_cut_due = copied.stamp != stamp_of(file) || *round.backlog > 0;
@@ -323,7 +325,7 @@ impl Source {
         if let Some(recent) = round.recent
             && self.index.get(path).is_some_and(|copied| copied.stamp == 0 || copied.inode != inode)
         {
-            // A file that is new here may have been opened where no mark was.
+            // A file that is new at this path may have been opened in a folder that fanotify does not watch.
             recent.add([inode]);
         }
 
@@ -366,7 +368,7 @@ impl Source {
         }
     }
 
-    /// Keeps a clone for the end of the hold. Until then, a writer that is not frozen may change or remove its file.
+    /// Keeps a clone until the hold ends. Meanwhile, a writer that is not frozen may change or remove the original.
     fn keep_clone(&mut self, round: &mut Round<'_>, path: &Path, state: FileState) -> Result<(), CopyError> {
         self.index.set_inode(path, state.inode);
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
@@ -380,7 +382,7 @@ impl Source {
         Ok(())
     }
 
-    /// Frees the clones of a round that a writer has disturbed, and leaves their files to the next one.
+    /// Frees the clones of a round that a writer has disturbed, and leaves their files to the next round.
     pub(super) fn discard_clones(&mut self) {
         self.deferred.extend(std::mem::take(&mut self.clones).into_keys());
     }

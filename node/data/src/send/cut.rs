@@ -1,7 +1,7 @@
 //! Makes one cut, with the least restraint on the writers that yields a proof.
 //!
-//! A freeze interrupts system calls as a signal does, and many programs then lose data. So it comes last, and only
-//! if the owner of the data has allowed it.
+//! A freeze interrupts system calls as a signal does, and many programs then lose data. So a freeze is the last resort,
+//! and is used only if the owner of the data has allowed it.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -20,14 +20,14 @@ use crate::wire::Command;
 pub const PATIENCE: Duration = Duration::from_secs(20);
 /// The cuts that have to fail before that freeze. One cut with a large upload can outlast the patience.
 const MIN_TRIES: u32 = 3;
-/// After a round this short, another would not shorten the last one.
+/// After a round this short, another round of the bulk would not shorten the cut's last round.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// The limits of a search for a gap. Each round can send a busy block again.
 const GAP_SEARCH: Duration = Duration::from_millis(100);
 const GAP_ROUNDS: u32 = 200;
 /// The changes that wait for a cut may have this many bytes more than twice the data.
 const MAX_BACKLOG: u64 = 2 << 30;
-/// The receiver hears of a freeze for this long.
+/// A freeze stays reported to the receiver for this long.
 const FREEZE_NOTICE: Duration = Duration::from_hours(1);
 
 /// The evidence that a cut is a state which the data had.
@@ -119,7 +119,7 @@ impl Sender {
 
         let unfinished = self.sources.iter_mut().filter_map(|source| source.unfinished.take()).min();
         let Some(moment) = outcome.moment else {
-            // The caller waits long after a freeze, so further tries would let the copy fall behind.
+            // The caller waits long after a freeze, so a failed freeze counts as all tries. More would add to the lag.
             let (_, tries) = self.failures.get_or_insert_with(|| (Instant::now(), 0));
             *tries = tries.saturating_add(if outcome.frozen_for.is_zero() { 1 } else { MIN_TRIES });
             self.stalls += u64::from(outcome.has_stalled);
@@ -129,7 +129,7 @@ impl Sender {
             }
             return self.channel.flush().map(|()| CutOutcome { unfinished, ..outcome });
         };
-        // Writers that have just needed a freeze get the next one as soon as the patience is over.
+        // Writers that have just needed a freeze get the next freeze as soon as the patience is over.
         let was_restless = matches!(self.last_freeze, Some((at, FreezeCause::Restless)) if at >= began);
         self.failures = was_restless.then_some((moment, MIN_TRIES));
         self.stalls = 0;
@@ -153,8 +153,8 @@ impl Sender {
         self.is_committed && self.sources.iter().all(|source| source.deferred.is_empty() && !source.has_doubts())
     }
 
-    /// Sends the bulk of the changes while the writers run. Returns false if a call of theirs may still be changing a
-    /// file that is in doubt.
+    /// Sends the bulk of the changes while the writers run. Returns false if a writer's system call may still be
+    /// changing a file that is in doubt.
     fn catch_up(&mut self) -> Result<bool, CopyError> {
         for followed in self.sources.iter_mut().flat_map(|source| source.followed.values_mut()) {
             followed.begin_cut();
@@ -175,7 +175,7 @@ impl Sender {
         self.send_bulk().map(|()| have_calls_ended || !has_doubts)
     }
 
-    /// Makes rounds while they get much shorter.
+    /// Runs rounds for as long as each takes at most half as long as the round before it.
     fn send_bulk(&mut self) -> Result<(), CopyError> {
         let mut previous = Duration::MAX;
         loop {
@@ -191,7 +191,7 @@ impl Sender {
         }
     }
 
-    /// Records that each call has ended whose event was collected before the last scan.
+    /// Records the end of all system calls whose events were collected before the last scan.
     fn end_doubts(&mut self) {
         for followed in self.sources.iter_mut().flat_map(|source| source.followed.values_mut()) {
             followed.end_doubt();
@@ -322,7 +322,7 @@ impl Sender {
         Ok(self.can_find_gaps()? && self.guards.list_own().is_empty())
     }
 
-    /// Rejects a round beside which a guarded file has changed, or a known process outside the containers has written.
+    /// Rejects a round during which a guarded file has changed, or a known process outside the containers has written.
     fn check_foreign(&mut self, hold: Hold, finding: Finding) -> Result<Finding, CopyError> {
         let has_rested = match finding {
             Finding::Proven(Proof::Standstill) | Finding::Rest(Rest { witness: Witness::Scheduler, .. }) => {

@@ -1,9 +1,9 @@
 //! Finds the writers outside the containers, such as programs of the host, and follows their mappings.
 //!
-//! No hold restrains them, and a scan of all processes is too slow for each round. So write events say when a scan is
-//! due. Without write events, each cut that has changes ends with one.
+//! No hold restrains these processes, and a scan of all processes is too slow for each round. So write events say when
+//! a scan is due. Without write events, each cut that has changes ends with a scan.
 //!
-//! A file that such a process maps is read behind a [guard](super::guards).
+//! A file that a process outside the containers maps is read behind a [guard](super::guards).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,17 +20,17 @@ use super::{Sender, read_clock};
 use crate::error::CopyError;
 use crate::tree::Entry;
 
-/// A cut without changes may rely on a scan of this age, and then counts as that old. So idle groups share their scans.
+/// A cut without changes may rely on a scan of this age, and is then dated by the scan. So idle groups share scans.
 const MAX_SCAN_AGE: Duration = Duration::from_secs(5);
 
 /// The most new mappings of other files on the host that wait for a scan.
 const MAX_UNEXPLAINED: usize = 1_024;
 
-/// After a scan, the next one waits for this multiple of its processor time. The requests of that pause share a scan.
+/// The pause after a scan is this multiple of its processor time. All requests during the pause share the next scan.
 const PAUSE_FACTOR: u32 = if cfg!(test) { 0 } else { 9 };
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// After a foreign writer has spoilt a freeze, restless writers get no other for this long.
+/// After a process outside the containers has spoilt a freeze, restless writers are not frozen again for this long.
 const FREEZE_RESPITE: Duration = Duration::from_mins(1);
 
 /// The most files that keep their guards because a process outside the containers has once closed them.
@@ -123,7 +123,7 @@ impl Sender {
         Ok(earlier)
     }
 
-    /// Scans the host at the start of a cut, if the last scan no longer tells enough.
+    /// Scans the host at the start of a cut, if the last scan is too old or cannot explain a new mapping.
     pub(super) fn renew_foreign_files(&mut self) -> Result<(), CopyError> {
         let now = Instant::now();
         let mut oldest = now.checked_sub(MAX_SCAN_AGE).unwrap_or(now);
@@ -244,7 +244,8 @@ impl Sender {
             .any(|source| source.index.find(&exposed).iter().any(|(path, _)| !source.is_sqlite_index(path)))
     }
 
-    /// True if a new scan finds a process outside the containers that the last round has not known of.
+    /// True if a new scan finds that a process outside the containers can write to a file of the copy in a way that the
+    /// last round did not know of.
     pub(super) fn has_overlooked_foreign_writer(&mut self) -> Result<bool, CopyError> {
         let earlier = self.scan_host(Instant::now())?;
         let is_new =
@@ -253,7 +254,7 @@ impl Sender {
         Ok(!self.list_indexed(&new).is_empty())
     }
 
-    /// The files that the last round has read without a guard, although one would work.
+    /// The files that the last round has read without a guard, although a guard would work for them.
     pub(super) fn list_unguarded_reads(&self) -> BTreeSet<Inode> {
         let mut inodes = BTreeSet::new();
         for source in self.sources.iter().filter(|source| source.file_system.has_reliable_stamps()) {
@@ -264,8 +265,8 @@ impl Sender {
         inodes
     }
 
-    /// True if a process outside the containers has closed one of these files since the last round began. It may have
-    /// written through a mapping that no scan has seen. The file then gets a guard.
+    /// True if a process outside the containers has closed one of `files` since the last round began. The process may
+    /// have written through a mapping that no scan has seen, so the file gets a guard.
     pub(super) fn has_foreign_closing(&mut self, files: &BTreeSet<Inode>) -> Result<bool, CopyError> {
         // Without fanotify, only the scans tell of such a process.
         if self.watcher.is_none() {

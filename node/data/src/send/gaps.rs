@@ -1,8 +1,8 @@
 //! Proves by the kernel's write events that the sender has sent a state which the data had.
 //!
-//! At a *gap*, no event waits, although the sender has waited for the lock of each entry that it has read. So it has
-//! sent each call that has returned, and no part of one that holds a lock. That is only true while each write has an
-//! event, or its file is [compared](super::unseen).
+//! At a *gap*, no event is pending, although the sender has waited for the lock of each entry that it has read. So the
+//! sender has sent the effect of each call that has returned, and no part of a call that holds a lock. This holds only
+//! while each write has an event, or its file is [compared](super::unseen).
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ pub(super) enum Search {
     Found,
     /// Each round has met another write.
     Busy,
-    /// A write could be unseen.
+    /// A write may have gone unseen, so no gap can be proven.
     Blind,
 }
 
@@ -77,12 +77,12 @@ impl Tracker {
         }
     }
 
-    /// True if each file that changes has an event, or is known to be unseen.
+    /// True if each file that changes has an event, or is listed in `unseen`.
     pub(super) const fn is_sure(&self) -> bool {
         !self.has_lost_events && !self.has_doubts && !self.needs_host_scan
     }
 
-    /// False if the write events have to prove themselves again, which writes to the disks.
+    /// False if the write events need a new proof, which writes to the disks.
     pub(super) fn is_proven(&self) -> bool {
         self.watch.is_proven()
     }
@@ -202,7 +202,7 @@ impl Sender {
                 break;
             }
             for (source, root) in sources.iter_mut().zip(&roots) {
-                // The event with a folder's new name may come a round after that with its old one.
+                // The event with a folder's new name may come a round later than the event with its old name.
                 if source.hints.is_empty() {
                     source.remove_vanished(&mut round, root)?;
                 }
@@ -237,7 +237,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Turns all events into hints. Returns the files on this host that they make unseen.
+    /// Turns all events into hints. Returns the files on this host that can now change without an event.
     fn collect_hints(&mut self, roots: &[Entry]) -> BTreeSet<Inode> {
         let mut events = self.drain_events(roots);
         let mut unseen = BTreeSet::new();

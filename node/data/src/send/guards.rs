@@ -23,23 +23,23 @@ use crate::write_events::write_dirty_pages;
 /// During a hold, a thread that has not moved on after this time counts as stopped by the throttle.
 const HELD_WAIT: Duration = Duration::from_millis(50);
 
-/// The files of a group that need guards, and the state of those guards.
+/// The files of a group that need guards, and the state of their guards.
 #[derive(Default)]
 pub(super) struct Guards {
-    /// The files that the containers map, beyond those that are compared. Each has the processes that map it.
+    /// The files that the containers map and that are too large to compare, each with the processes that map it.
     own: BTreeMap<Inode, BTreeSet<u32>>,
     /// The part of `own` that the last scan has found. A scan can miss a process that forks and exits, so a file keeps
     /// its guard until two scans have lacked it.
     scanned: BTreeMap<Inode, BTreeSet<u32>>,
     /// The files that processes outside the containers have open for writing in any way.
     pub(super) shared: BTreeSet<Inode>,
-    /// The files that processes outside the containers may have mapped. Each has those processes.
+    /// The files that processes outside the containers may have mapped, each with the ids of these processes.
     foreign: BTreeMap<Inode, BTreeSet<u32>>,
     /// The files whose last reading had no guard.
     missing: BTreeSet<Inode>,
     /// The files whose last reading had a guard only against the processes outside the containers.
     after_halt: BTreeSet<Inode>,
-    /// The threads that a throttle may have stopped in a page fault, after that had changed the stamp.
+    /// The threads that a throttle may have stopped in a page fault, after the fault had changed the file's stamp.
     stopped: RunTimes,
     /// The files whose guards hold only while no thread of `stopped` runs.
     beside_stopped: BTreeSet<Inode>,
@@ -81,7 +81,7 @@ impl Guards {
             return Ok(false);
         }
 
-        // A write in the tick of the stamp would leave it alone.
+        // A write in the clock tick of the file's stamp would not change the stamp.
         if !Tick::now().follows(file) && !Tick::wait_for_next().follows(file) {
             return Ok(false);
         }
@@ -125,7 +125,7 @@ impl Guards {
 }
 
 impl Sender {
-    /// Gives guards to the files that the containers map by the last scan, as far as they are too large to compare.
+    /// Gives guards to the files that the containers had mapped at the last scan, if they are too large to compare.
     pub(super) fn choose_own_guards(&mut self) -> Result<(), CopyError> {
         let large = self.sort_unseen(&self.open_files.list_from(Access::Mapped))?.large;
         let mut own = BTreeMap::new();
@@ -148,8 +148,8 @@ impl Sender {
         self.read_changed_again(&before);
     }
 
-    /// Has the next round read each file that has got or lost its guard. The last reading of the first had none, and
-    /// nothing may report the last writes to the second.
+    /// Has the next round read each file that has gained or lost its guard. A file with a new guard was last read
+    /// without one, and the last writes to a file that has lost its guard may never be reported.
     fn read_changed_again(&mut self, before: &BTreeSet<Inode>) {
         let guarded = self.guards.list();
         for set in [&mut self.guards.missing, &mut self.guards.after_halt, &mut self.guards.beside_stopped] {
@@ -163,13 +163,13 @@ impl Sender {
         }
     }
 
-    /// Has the next round read each guarded file that may have changed since it was read. True if there is none.
+    /// Has the next round read each guarded file that may have changed since it was read. True if no file may have.
     pub(super) fn check_guards(&mut self) -> Result<bool, CopyError> {
         self.guards.missing.append(&mut self.guards.after_halt);
         self.check_guards_of(&self.guards.list())
     }
 
-    /// Checks only the guards against processes outside the containers, for a round beside which no container has run.
+    /// Checks only the guards against processes outside the containers, for a round during which no container has run.
     pub(super) fn check_foreign_guards(&mut self) -> Result<bool, CopyError> {
         self.check_guards_of(&self.guards.foreign.keys().copied().collect())
     }

@@ -11,7 +11,7 @@ use rustix::thread::{MembarrierCommand, membarrier};
 
 use super::writers::list_threads;
 
-/// The processor time of each thread and the number of its turns, by its folder in `/proc`. One that is gone has none.
+/// The processor time and the number of time slices of each thread, by its folder in `/proc`. `None` if it is gone.
 #[derive(PartialEq, Eq, Default)]
 pub(super) struct RunTimes(BTreeMap<PathBuf, Option<(u64, u64)>>);
 
@@ -46,12 +46,12 @@ impl RunTimes {
         self.0.contains_key(thread)
     }
 
-    /// True if none of the threads has run between their reading and this call.
+    /// True if no thread has run since its times were read.
     pub(super) fn have_stood_still(&self) -> bool {
         let are_same = || self.0.iter().all(|(thread, time)| time.is_some() && read_run_time(thread) == *time);
         let has_accounts = read_run_time(Path::new("/proc/thread-self")).is_some_and(|(_, turns)| turns > 0);
-        // The account of a running thread is only as recent as the last tick. This call waits for one on each
-        // processor, and fails if some have none (`nohz_full`).
+        // The account of a running thread is only as recent as the last tick. This call waits for a tick on each
+        // processor, and fails if some processors have no ticks (`nohz_full`).
         let update_accounts = || membarrier(MembarrierCommand::Global).is_ok();
         has_accounts && are_same() && (self.are_asleep() || update_accounts()) && are_same()
     }

@@ -13,7 +13,7 @@ use crate::manifest::digest_entry;
 use crate::tree::{Identity, remove_below, rename_below};
 use crate::wire::Shape;
 
-/// A digest of an [`Identity`]. Files that share one by chance are only read more often.
+/// A digest of an [`Identity`]. If two files have an equal digest by chance, they are only read more often.
 pub(super) type Inode = u32;
 
 pub(super) fn inode_of((device, inode): Identity) -> Inode {
@@ -58,7 +58,7 @@ impl Content {
         }
     }
 
-    /// At most `count` blocks, from an index on.
+    /// Returns at most `count` blocks, from the index `first` on.
     pub(super) fn slice(&self, first: u32, count: usize) -> Vec<Block> {
         match self {
             Self::First(hash) if first == 0 => vec![Block { index: 0, hash: *hash }],
@@ -73,7 +73,7 @@ impl Content {
 pub(super) struct Copied {
     /// A further name of a file counts as [`Shape::Other`].
     pub(super) shape: Shape,
-    /// The digest of its attributes.
+    /// The digest of the entry's attributes.
     pub(super) attributes: u64,
     pub(super) content: Content,
     /// The original when it was last read. After a search, only [`Index::set_inode`] may change it.
@@ -119,7 +119,7 @@ type Entries = BTreeMap<Box<OsStr>, Copied>;
 /// The most inodes whose paths are remembered.
 const MAX_FOUND: usize = 4_096;
 
-/// A set of inodes that may claim to have others too.
+/// A Bloom filter of inodes: it can report an inode that was never inserted, but misses none that was.
 #[derive(Debug)]
 struct InodeFilter {
     words: Vec<u64>,
@@ -164,7 +164,7 @@ pub(super) struct Index {
     folders: BTreeMap<PathBuf, Entries>,
     /// The inodes of all entries. It is built on demand.
     inodes: Option<InodeFilter>,
-    /// All paths of the inodes that were looked for lately, and perhaps some former ones.
+    /// A cache of all paths of the inodes that were looked up lately. It may also hold paths that are out of date.
     found: BTreeMap<Inode, BTreeSet<PathBuf>>,
 }
 
@@ -179,7 +179,7 @@ impl Index {
         self.folders.get_mut(parent)?.get_mut(name)
     }
 
-    /// An entry and all below it.
+    /// Lists the entry at `path` and all entries below it.
     pub(super) fn list_below(&self, path: &Path) -> impl Iterator<Item = (PathBuf, &Copied)> {
         let folders = self.folders.range(path.to_owned()..).take_while(move |(folder, _)| folder.starts_with(path));
         let below = folders
@@ -206,7 +206,7 @@ impl Index {
         self.list_below(path).map(|(_, copied)| 1 + copied.content.count()).sum()
     }
 
-    /// Records the original of an entry.
+    /// Records the inode of an entry's original.
     pub(super) fn set_inode(&mut self, path: &Path, inode: Inode) {
         let Some(copied) = self.get_mut(path) else { return };
         copied.inode = inode;
@@ -225,7 +225,7 @@ impl Index {
             rename_below(&mut self.folders, from, to);
             self.insert(to, folder);
             self.found.clear();
-            // The log has its files only under their old paths.
+            // The resume log has the folder's files only under their old paths.
             let moved = self.folders.range_mut(to.to_owned()..).take_while(|(folder, _)| folder.starts_with(to));
             for copied in moved.flat_map(|(_, entries)| entries.values_mut()) {
                 copied.waits = Waits::ONE;
@@ -237,7 +237,7 @@ impl Index {
         self.folders.contains_key(path)
     }
 
-    /// Adds an entry to a folder that is there, or replaces an entry of the same shape.
+    /// Adds an entry whose parent is in the index, or replaces an entry of equal shape.
     pub(super) fn insert(&mut self, path: &Path, copied: Copied) {
         if copied.shape == Shape::Folder {
             self.folders.entry(path.to_owned()).or_default();
@@ -275,7 +275,7 @@ impl Index {
         }
     }
 
-    /// The paths of the entries that have one of these inodes. Only the first search for an entry visits all.
+    /// The paths of the entries that have one of these inodes. Only the first lookup of an inode walks the index.
     pub(super) fn find(&mut self, inodes: &BTreeSet<Inode>) -> Vec<(PathBuf, Inode)> {
         if inodes.is_empty() {
             return Vec::new();
@@ -341,7 +341,7 @@ impl Index {
         all.filter(|copied| is_wanted(copied)).map(|copied| copied.content.count()).sum()
     }
 
-    /// Has the next walk read each file that rests on write events.
+    /// Has the next walk read each file for which only write events show that its copy is current.
     pub(super) fn distrust_events(&mut self) {
         for copied in self.folders.values_mut().flat_map(Entries::values_mut).chain(&mut self.root) {
             copied.is_settled &= !copied.rests_on_events;

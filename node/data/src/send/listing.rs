@@ -16,7 +16,8 @@ use crate::root::{measure, read_mark};
 use crate::tree::Entry;
 use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, decode_max_path, digest_known, takes_renames};
 
-/// A stream counts on from no higher mark. A container may have written it, and marks above `i64::MAX` are unreadable.
+/// The highest number of a mark from which a stream continues to count. A container may have written the mark, and
+/// marks above `i64::MAX` are unreadable.
 const MAX_ADOPTED_NUMBER: u64 = 1 << 62;
 
 impl Sender {
@@ -66,7 +67,7 @@ impl Sender {
         self.check_marks()
     }
 
-    /// Returns its size.
+    /// Adds a source for an original, and returns the size of the original in bytes.
     fn add_source(&mut self, original: &Original) -> Result<u64, CopyError> {
         let path = &original.path;
         let root = Entry::open_root(path).at(path)?;
@@ -103,8 +104,8 @@ impl Sender {
         files
     }
 
-    /// Fills the index of a root. The known files that the receiver confirms move there. Also records which
-    /// commands the receiver takes for that root.
+    /// Fills the index of a root from the receiver's list, and moves each file that the receiver confirms from `known`
+    /// to the index. Also records which commands the receiver accepts for the root.
     fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<(), CopyError> {
         let mut blocks = Vec::new();
         loop {

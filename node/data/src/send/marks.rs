@@ -11,13 +11,13 @@ use crate::owed_mark::OwedMark;
 use crate::root::{read_mark, write_mark};
 
 impl Source {
-    /// Returns its mark. Fails if another stream has marked it, or it has gone back in time: `zfs rollback` keeps its
-    /// id and sends no event, so only its mark tells.
+    /// Returns the mark of this root. Fails if another stream has marked the root, or the root has gone back in time:
+    /// `zfs rollback` keeps the root's id and sends no event, so only the mark shows it.
     fn check_mark(&self) -> Result<Option<Mark>, CopyError> {
         let Some(lineage) = &self.lineage else { return Ok(None) };
         let mark = read_mark(&self.open()?).at(&self.path)?;
         let number = mark.as_ref().map(|mark| mark.number);
-        // An editor replaces a root that is a file with one that has no mark. Each round looks at such a root.
+        // An editor replaces a root that is a file by a new file without a mark. Each round looks at such a root.
         let is_new_file = self.id.is_none() && mark.is_none();
         if number < self.mark_number && !is_new_file {
             return Err(CopyError::Replaced(self.path.clone()));
@@ -40,9 +40,9 @@ impl Sender {
         let to_mark = self.take_roots_to_mark()?;
         for source in &mut self.sources {
             let Some(lineage) = &source.lineage else { continue };
-            // If the agent's disk takes no writes, the root is marked itself.
+            // If the agent's disk accepts no writes, the mark goes on the root instead of being recorded as owed.
             let owed = source.owed_mark.as_deref().and_then(|path| OwedMark::lock(path).ok());
-            // A stream that is cancelled must not write after the next offer has paid the owed marks.
+            // A cancelled stream must not write after the next offer has put the owed marks on their roots.
             self.progress.advance(0)?;
 
             if !to_mark.contains(&source.number)
@@ -60,8 +60,8 @@ impl Sender {
 
     /// The changed roots, and one marked root on the disk of each changed file that has no mark of its own.
     ///
-    /// Only that mark would show that the disk has returned to a snapshot. One suffices, because the receiver then
-    /// refuses the whole group. It goes to the root that has changed last, so that idle folders stay untouched.
+    /// Only a mark on such a file's disk shows that the disk has returned to a snapshot. One mark suffices, because the
+    /// receiver then refuses the whole group. The root that changed last gets it, so that idle folders stay untouched.
     fn take_roots_to_mark(&mut self) -> Result<BTreeSet<usize>, CopyError> {
         let changed = std::mem::take(&mut self.changed_roots);
         let (marked, unmarked): (Vec<_>, Vec<_>) = self.sources.iter().partition(|source| source.lineage.is_some());
@@ -80,8 +80,8 @@ impl Sender {
         Ok(to_mark)
     }
 
-    /// Fails if this stream has been replaced, the one before has made a last cut since the offer, or a root has gone
-    /// back in time.
+    /// Fails if this stream has been replaced, the previous stream has made a last cut since the offer, or a root has
+    /// gone back in time.
     pub(super) fn check_marks(&self) -> Result<(), CopyError> {
         for source in &self.sources {
             source.check_mark()?;

@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 use super::index::{Inode, inode_of};
 use crate::tree::Identity;
 
-/// How a file is open. The later ways hide more of their writes.
+/// How a file is open. Each variant hides more of its writes than the variant before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Access {
     /// Each write changes the file's stamp.
@@ -70,7 +70,7 @@ impl OpenFiles {
         self.access.values().any(|access| *access == Access::Direct)
     }
 
-    /// Assumes that each unresolved mapping is on this device too. A file that is mistaken for one is only read more.
+    /// Assumes that each unresolved mapping is on `device` too. A file that is mistaken as mapped is only read more.
     pub(super) fn assume_device(&mut self, device: u64) {
         for (pid, number, is_writable) in self.unresolved.clone() {
             self.add_mapping(pid, (device, number), is_writable);
@@ -134,7 +134,7 @@ fn add_descriptors(found: &mut OpenFiles, thread: u32) {
     }
 }
 
-/// The regular file behind a link of `/proc`. This asks no file server, which may hang.
+/// Identifies the regular file behind a link in `/proc`, without asking a file server, because a server may hang.
 fn identify_file(link: &Path) -> io::Result<Option<Identity>> {
     let status = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE | StatxFlags::INO)?;
     let is_file = u32::from(status.stx_mode) & libc::S_IFMT == libc::S_IFREG;

@@ -1,8 +1,8 @@
 //! Remembers the files that the writers have had open lately, so that a [rest](super::rest) overlooks none.
 //!
-//! A file leaves `/proc` before it sends the event of its closing, and a throttle can stop its thread in between. Such a
-//! file was open at the start of the cut, or has been opened since. Fanotify reports each opening, also for reading. That
-//! costs the application time, so only a group whose rests have needed it gets these events.
+//! A file leaves `/proc` before the kernel sends the event of its closing, and a throttle can stop the closing thread
+//! in between. Such a file was open at the start of the cut, or has been opened since. Fanotify reports each opening,
+//! also for reading. These events slow the application, so a group gets them only after a rest has overlooked a file.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,14 @@ use super::source::Source;
 use crate::error::CopyError;
 use crate::tree::Entry;
 
-/// The most files of one cut. A hold has to look at each of them twice, and readers open many.
+/// The most files that are remembered for one cut. A hold has to look at each file twice, and readers open many.
 const MAX_FILES: usize = 2_048;
 
 #[derive(Default)]
 pub(super) struct RecentFiles {
     /// The files of the scans and of the openings since the start of this cut.
     current: BTreeSet<Inode>,
-    /// The files of the cut before. The event of an opening comes before `/proc` shows the file.
+    /// The files of the previous cut. They are kept because the event of an opening comes before `/proc` shows a file.
     earlier: BTreeSet<Inode>,
     /// True if each closing from before this cut has sent its event, and no opening has been lost since.
     pub(super) is_complete: bool,
@@ -56,7 +56,7 @@ impl Sender {
         Ok(())
     }
 
-    /// The files that a writer may be closing. None if that is not known.
+    /// The files that a writer may be closing. `None` if the list would be incomplete.
     pub(super) fn list_recent_files(&mut self) -> Result<Option<BTreeSet<Inode>>, CopyError> {
         self.collect_openings()?;
         Ok(self.recent.as_ref().filter(|recent| recent.is_complete).map(|recent| &recent.current | &recent.earlier))

@@ -14,15 +14,15 @@ use crate::wire::Command;
 
 /// A cut that changes more entries gets a new log, so that their paths need no memory.
 const MAX_CHANGED: usize = 10_000;
-/// The pause after a failure.
+/// The pause after a failure to write the manifest.
 const RETRY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Recorder {
     manifest: Manifest,
-    /// The log, and the number of its last cut. None if the next cut needs a new one.
+    /// The log, and the number of its last cut. `None` if the next cut needs a new log.
     log: Option<(ManifestLog, u64)>,
-    /// The entries that were sent since that cut, each with whether it was removed in between.
+    /// The entries that were sent since the last logged cut, each with whether it was removed in between.
     changed: BTreeMap<(usize, PathBuf), bool>,
     retry_at: Instant,
     flag: Option<TailFlag>,

@@ -2,9 +2,9 @@
 //! the writers than a [gap](super::gaps) does.
 //!
 //! The round looks at each entry that has had an event or is open for writing. A change that begins later gives its
-//! entry a later time, and one that began earlier holds a lock for which the round waits. So if no such entry has a
-//! later time afterwards, the round has read what a freeze would have shown it. A [halt](super::halt) is the same round
-//! with another witness: the scheduler instead of the times.
+//! entry a later time, and a change that began earlier holds a lock for which the round waits. So if no such entry has
+//! a later time afterwards, the round has read what it would have read in a freeze. A [halt](super::halt) uses such a
+//! round too, but its evidence is the scheduler's accounts instead of the times of files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -25,7 +25,7 @@ use crate::blocks::Block;
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, changed_at, stamp_of, walk};
 
-/// A search begins no further round after this time.
+/// A search for a rest or a halt begins no further round after this time.
 const SEARCH: Duration = Duration::from_millis(250);
 const TICK_POLL: Duration = Duration::from_micros(500);
 
@@ -75,8 +75,8 @@ pub(super) struct Rest {
 }
 
 impl Source {
-    /// True if an entry is as it was last read, and has not changed since `since`. An entry that is gone has changed
-    /// its folder.
+    /// True if an entry is as it was last read, and has not changed since `since`. An entry that is gone from both the
+    /// original and the index counts as rested, because its removal shows in the time of its folder.
     pub(super) fn has_rested(&mut self, root: &Entry, path: &Path, since: Tick) -> Result<bool, CopyError> {
         let Some(entry) = root.find(path, &self.path)? else { return Ok(self.index.get(path).is_none()) };
         let entry = self.wait_for_lock(&entry).and_then(|()| entry.open(Path::new(""))).at(&self.path.join(path))?;
@@ -161,7 +161,7 @@ impl Sender {
         Ok(None)
     }
 
-    /// Waits until no thread of the writers runs, and makes a round then. None if one runs beside each round.
+    /// Waits until no thread of the writers runs, and makes a round then. `None` if a thread runs during each round.
     pub(super) fn seek_halt(&mut self, deadline: Instant, uses_clones: bool) -> Result<Option<Rest>, CopyError> {
         let last_start = deadline.min(Instant::now() + SEARCH);
         while Instant::now() < last_start {
@@ -197,7 +197,7 @@ impl Sender {
         Ok(times.have_stood_still() && times.covers(&self.list_halted()) && self.has_no_events()?)
     }
 
-    /// The processes that must not run during a halt. Those outside the containers may, if stamps show their writes.
+    /// The processes that must not run during a halt. Processes outside the containers may, if stamps are reliable.
     fn list_halted(&mut self) -> Vec<u32> {
         if self.has_reliable_stamps() { self.writers.list_running() } else { self.list_running() }
     }
@@ -262,7 +262,7 @@ impl Sender {
         Ok(!self.sources.iter().any(Source::has_work))
     }
 
-    /// The files that running writers can change through a mapping. None if a writable one is too large to compare.
+    /// The files that running writers can change through a mapping. `None` if a writable mapping is too large to hash.
     fn list_mappings(&mut self) -> Result<Option<Vec<Unseen>>, CopyError> {
         let mut files = self.sort_unseen(&self.open_files.list_from(Access::Mapped))?;
         files.small.extend(self.sort_unseen(&self.open_files.mapped_read_only.clone())?.small);

@@ -2,7 +2,7 @@
 //!
 //! An entry says that the copy of a file has certain blocks, and that the original has them too for as long as it keeps
 //! a certain stamp. The entry is revoked before any change of that copy can count. The log is never synced, so it holds
-//! only until the next boot. Its *token* ties it to the copy, which forgets that token if another stream changes it.
+//! only until the next boot. A *token* ties the log to the copy, which forgets the token if another stream changes it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -25,15 +25,15 @@ use crate::error::{AtPath as _, CopyError};
 use crate::tree::remove_below;
 use crate::wire::{HASHES_PER_MESSAGE, Shape, WirePath, frame, read_frame};
 
-/// A log is written anew once it has this many bytes more than twice those that it began with.
+/// A log is rewritten once it exceeds twice its initial size by this many bytes.
 const SLACK: u64 = 4 << 20;
-/// A file that has changed waits one more update for each this many blocks, because it may change again.
+/// A changed file may change again, so its entry waits for one more update of the log per this many blocks.
 const BLOCKS_PER_WAIT: u64 = 2_048;
 const MAX_WAITS: u64 = 60;
-/// The pause after a failure.
+/// The pause after a failure to write the log.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// A version that cannot read a record ignores the whole log.
+/// A record of the log. A version of dunlin that cannot read a record ignores the whole log.
 #[derive(Serialize, Deserialize)]
 enum Record {
     Header {
@@ -42,7 +42,7 @@ enum Record {
         block_size: u64,
         roots: Vec<WirePath>,
     },
-    /// The following entries hold from the cut with this number on. The checks have come this far.
+    /// The following entries hold from the cut with this number on. `passes` is the progress of the checks.
     Cut {
         number: u64,
         passes: [Pass; 2],
@@ -55,7 +55,7 @@ enum Record {
         attributes: u64,
         inode: Inode,
         stamp: u64,
-        /// True if it was read by its write events, and no check has confirmed those.
+        /// True if the file was read only where write events pointed, and no check has confirmed the result.
         is_unchecked: bool,
     },
     /// Revokes the entries at and below a path.
@@ -65,7 +65,8 @@ enum Record {
     },
 }
 
-/// The number of updates of the log for which a file has to stay unchanged. It takes one byte of each entry.
+/// The number of updates of the log for which a file has to stay unchanged before it is logged. It is one byte, because
+/// each entry of the index has one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Waits(u8);
 
@@ -94,7 +95,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// None if there is no log of this boot.
+    /// Reads the log at `path`. Returns `None` if there is no log of this boot.
     pub(super) fn read(path: &Path) -> Result<Option<Self>, CopyError> {
         let mut log = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -169,22 +170,22 @@ pub(super) struct ResumeLog {
     pub(super) token: u64,
     /// The file, and the length at which it is written anew. None while no file exists.
     file: Option<(File, u64)>,
-    /// True if a file waits for its entry.
+    /// True if a file is waiting to be logged.
     pub(super) has_waiting: bool,
-    /// The state of the checks that the file has.
+    /// The progress of the checks, as last written to the log.
     passes: Option<[Pass; 2]>,
     /// The next update needs a cut from after this time.
     due: Instant,
 }
 
 impl ResumeLog {
-    /// Draws a token, unless the stream resumes one.
+    /// Creates a log with a random token, or with `token` if the stream resumes an earlier one.
     pub(super) fn new(path: PathBuf, token: Option<u64>) -> Self {
         let token = token.unwrap_or_else(|| RandomState::new().hash_one(()));
         Self { path, token, file: None, has_waiting: true, passes: None, due: Instant::now() }
     }
 
-    /// Revokes the entries at and below a path. That must precede the next gap or cut.
+    /// Revokes the entries at and below a path. The revocation must precede the next gap or cut.
     pub(super) fn revoke(&mut self, root: usize, path: &Path) -> Result<(), CopyError> {
         self.has_waiting = true;
         let Some((file, _)) = &mut self.file else { return Ok(()) };
@@ -229,7 +230,7 @@ impl Source {
 }
 
 impl Sender {
-    /// Replaces the log by one with just the entries that hold. The receiver has the cut with this number.
+    /// Replaces the log by a new log with only the valid entries. `number` is the cut that the receiver has.
     pub(super) fn rewrite_log(&mut self, number: u64) -> Result<(), CopyError> {
         // The thread of a stream that has been replaced must not replace the log of its successor.
         static REPLACING: Mutex<()> = Mutex::new(());
@@ -264,7 +265,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Logs the files that have rested, after a cut of this moment that the receiver has.
+    /// Logs the files that have stayed unchanged for long enough. The receiver must have the cut of `moment`.
     pub(super) fn update_log(&mut self, moment: Instant) -> Result<(), CopyError> {
         let Some(log) = self.resume_log.as_ref().filter(|log| log.due <= moment) else { return Ok(()) };
         if !log.file.as_ref().is_some_and(|(file, limit)| file.metadata().is_ok_and(|it| it.len() <= *limit)) {

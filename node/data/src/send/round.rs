@@ -27,13 +27,14 @@ const DIRECT_SETTLING: u32 = 30;
 /// The conditions of a round.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// It may wait for the network.
+    /// The round may wait for the network.
     Free,
-    /// It only fills the spool, until this deadline. Writers may run.
+    /// The round only fills the spool, until this deadline. Writers may run.
     Held(Instant),
-    /// It only fills the spool, until this deadline. It counts only if no container has run, and one may hold a lock.
+    /// The round only fills the spool, until this deadline. It counts only if no container has run meanwhile. A stopped
+    /// thread may hold a lock.
     Halted(Instant),
-    /// It only fills the spool, until this deadline. No writer runs, so none holds a lock.
+    /// The round only fills the spool, until this deadline. No writer runs, so no writer holds a lock.
     Frozen(Instant),
 }
 
@@ -49,7 +50,7 @@ impl Pace {
         matches!(self, Self::Frozen(_))
     }
 
-    /// True if no container runs beside a round that counts.
+    /// True if the round counts only when no container runs during it.
     pub(super) const fn is_still(self) -> bool {
         matches!(self, Self::Halted(_) | Self::Frozen(_))
     }
@@ -73,16 +74,16 @@ pub(super) struct Round<'a> {
     pub(super) cloned_bytes: u64,
     pub(super) settling: Duration,
     pub(super) pace: Pace,
-    /// True if the freeze had better fail than read a large file whole.
+    /// True if the freeze should fail rather than read a large file whole.
     pub(super) may_postpone: bool,
     /// True if small open files are followed too, because a search for a gap reads them often.
     pub(super) follows_small: bool,
-    /// The number of entries and blocks from which a folder is renamed in the copy.
+    /// The least number of entries and blocks for which a folder is renamed in the copy instead of being sent again.
     pub(super) renames_from: u64,
     pub(super) open_files: &'a mut OpenFiles,
     pub(super) guards: &'a mut Guards,
     pub(super) recent: &'a mut Option<RecentFiles>,
-    /// The time before `open_files` was read. A mapping that it lacks has changed its file's stamp since.
+    /// The time just before `open_files` was read. A mapping that the scan lacks has changed its file's stamp since.
     pub(super) began: SystemTime,
     pub(super) selected: Option<usize>,
     pub(super) packer: Packer,

@@ -89,7 +89,7 @@ pub(super) struct Source {
     vanished: BTreeMap<PathBuf, Hint>,
     /// The entries that rounds have looked at, and for whose locks the sender has yet to wait.
     pub(super) visited: BTreeSet<PathBuf>,
-    /// False if the copy spans Btrfs subvolumes, which no rename leaves.
+    /// False if the copy spans Btrfs subvolumes, because a rename cannot cross their borders.
     pub(super) takes_renames: bool,
     /// The most bytes of a path that the receiver can apply.
     pub(super) max_path: usize,
@@ -102,7 +102,7 @@ pub(super) struct Source {
     pub(super) clones: BTreeMap<PathBuf, FileState>,
     /// The large file that the last round was reading when it had to end.
     pub(super) unfinished: Option<PathBuf>,
-    /// The entries that a check has found changed, each with a block that differs. A hint must explain that.
+    /// The entries that a check has found changed, each with a block that differs. A hint must explain each change.
     pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
     /// The files with several names, for which the index has not been searched yet.
     newly_linked: BTreeSet<Inode>,
@@ -203,8 +203,8 @@ impl Source {
         if entry.metadata.is_file() && self.file_system.stamps_after_writing() { Ok(()) } else { wait_for_lock(entry) }
     }
 
-    /// The visited entries and the folders above them. A folder comes after its entries, because a rename in it can
-    /// mislead the search for them.
+    /// The visited entries and the folders above them. A folder comes after its entries, because a rename in the folder
+    /// can mislead the search for the entries.
     pub(super) fn list_visited(&self) -> Vec<PathBuf> {
         let paths: BTreeSet<&Path> = self.visited.iter().flat_map(|path| path.ancestors()).collect();
         paths.into_iter().rev().map(Path::to_owned).collect()
@@ -516,7 +516,7 @@ impl Source {
         Ok(())
     }
 
-    /// A name that comes or goes changes the time of the copy's folder, so the cut ends with that folder's attributes.
+    /// Has the cut end with the attributes of the parent of `path`, because a new or removed name changes its time.
     fn note_new_name(&mut self, root: &Entry, path: &Path) -> Result<(), CopyError> {
         let Some(parent) = path.parent().filter(|parent| !self.unsent_folders.contains_key(*parent)) else {
             return Ok(());

@@ -1,6 +1,7 @@
 //! Sends each write between two cuts at once, and tells the receiver where its journal may end.
 //!
-//! It may end at each [gap](super::gaps). In doubt the tail stops, and the next cut decides again.
+//! The journal may end at each [gap](super::gaps). If a write may have gone unseen, the tail stops, and the next cut
+//! decides whether it starts again.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -20,19 +21,19 @@ use crate::error::CopyError;
 use crate::wire::Command;
 use crate::write_events::Unavailable;
 
-/// The mean time between two attempts at a gap, at least. Unused time adds up for `SAVED_UP`.
+/// The least mean time between two attempts at a gap. Unused time is saved for later attempts, up to `SAVED_UP`.
 const GAP_INTERVAL: Duration = Duration::from_millis(5);
 const SAVED_UP: Duration = Duration::from_millis(100);
 /// The attempts take one part in this many of a core, at most.
 const CORE_SHARE: u32 = 10;
-/// The longest pause after one attempt. A long one has sent a large file, which a cut would have had to send too.
+/// The longest pause after one attempt. A long attempt has sent a large file, which a cut would have had to send too.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The limits of one attempt.
 const ATTEMPT: Budget = Budget { pace: Pace::Free, rounds: 8, time: Duration::from_millis(50) };
-/// The receiver hears of a tail that has failed before this many cuts in a row.
+/// A tail is reported to the receiver as failing once it has failed before this many cuts in a row.
 const MAX_LAPSES: u32 = 3;
-/// A group without a tail counts as idle after this time without a change. It then gives up its write events if it has
-/// no container, so that the disk can be unmounted, or if some are lost.
+/// A group without a tail counts as idle after this time without a change. An idle group gives up its write events if
+/// it has no running container, so that the disk can be unmounted, or if the events need a new proof.
 const TRACKING: Duration = Duration::from_secs(600);
 
 /// A lasting reason why a group has no tail.
@@ -61,7 +62,7 @@ pub(super) enum Obstacle {
 /// The state of the tail since the last cut.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// True from a cut until the first doubt.
+    /// True from a cut until a write may have gone unseen.
     is_running: bool,
     /// True if the last cut has had changes.
     is_busy: bool,
@@ -112,12 +113,12 @@ impl Sender {
         Ok(())
     }
 
-    /// False if a write can wait unnoticed for the next cut of idle data, as one by libaio or to a root that is a file.
+    /// False if a write can go unnoticed until the next cut, such as a write by libaio or to a root that is a file.
     fn is_woken_by_each_write(&self) -> bool {
         self.sources.iter().all(|source| source.id.is_some()) && !self.open_files.has_direct_writer()
     }
 
-    /// The receiver must have confirmed all writes up to `moment`.
+    /// Records in the manifest that a tail runs. The receiver must have confirmed all writes up to `moment`.
     fn log_live_tail(&mut self, moment: Instant) {
         if self.has_tail()
             && self.tail_obstacle.is_none()
@@ -131,7 +132,7 @@ impl Sender {
     fn wait_for_write(&self, until: Instant) -> io::Result<bool> {
         let Some(tail) = self.tail.as_ref().filter(|tail| tail.is_running) else { return Ok(false) };
         let Some(waker) = self.progress.waker.get() else {
-            // The caller has to look for requests once more, because none could wake this thread so far.
+            // The caller has to look for requests once more, because no request could wake this thread so far.
             let _is_first = self.progress.waker.set(eventfd(0, EventfdFlags::CLOEXEC)?);
             return Ok(false);
         };
@@ -187,7 +188,7 @@ impl Sender {
         let is_running = !self.writers.list_running().is_empty();
         let is_idle = self.changed_at.elapsed() > TRACKING;
         if !self.wants_tail && is_idle {
-            // A new proof would wake a sleeping disk.
+            // Proving the write events again would wake a sleeping disk.
             self.tracker.take_if(|tracker| !is_running || !tracker.is_proven());
         }
         let needs_events = self.wants_tail || (is_running && !is_idle);
@@ -216,7 +217,7 @@ impl Sender {
         Ok(outcome)
     }
 
-    /// Returns the reason why the group has no tail, or one that keeps failing.
+    /// Starts a tail after a cut. Returns the reason if the group can have no tail, or its tail keeps failing.
     fn start_tail(&mut self, earlier: Option<&Tail>, cut: &CutOutcome) -> Result<Option<Obstacle>, CopyError> {
         if self.watcher.iter().flat_map(Watcher::list_queues).next().is_none() {
             return Ok(Some(Obstacle::Unwatched));
@@ -227,7 +228,7 @@ impl Sender {
             let is_direct = self.open_files.access.get(&file.inode) == Some(&Access::Direct);
             return Ok(Some(if is_direct { Obstacle::Direct(path) } else { Obstacle::Mapped(path) }));
         }
-        // Each gap would have to wait for the disk.
+        // With a guarded file, each gap would have to wait for the disk.
         let guarded = self.sort_unseen(&self.guards.list_own())?;
         if let Some(file) = guarded.large.last().or_else(|| guarded.small.last()) {
             return Ok(Some(Obstacle::Mapped(file.label(&self.sources))));

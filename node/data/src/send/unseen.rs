@@ -28,7 +28,7 @@ pub(super) struct Unseen {
     pub(super) inode: Inode,
 }
 
-/// The files that are compared, and those that are too large for that. The largest comes last.
+/// Files that can change without an event: `small` ones are compared, `large` ones are not. The largest comes last.
 #[derive(Default)]
 pub(super) struct SortedFiles {
     pub(super) small: Vec<Unseen>,
@@ -48,7 +48,7 @@ impl Source {
         database.is_some_and(|database| self.index.get(format!("{database}-wal").as_ref()).is_some())
     }
 
-    /// The blocks of an original. It has none if it is gone.
+    /// Hashes the blocks of an original file. Returns no blocks if the file is gone.
     pub(super) fn hash_file(&self, path: &Path, block_size: u64) -> Result<Vec<Block>, CopyError> {
         let Some(file) = self.open()?.find(path, &self.path)?.filter(|entry| entry.metadata.is_file()) else {
             return Ok(Vec::new());
@@ -68,7 +68,8 @@ impl Source {
 }
 
 impl Sender {
-    /// Finds those of these files whose content matters.
+    /// Sorts the regular files of the copy among `inodes` by whether they fit in the budget for comparisons. Leaves out
+    /// SQLite's indexes, whose content does not matter.
     pub(super) fn sort_unseen(&mut self, inodes: &BTreeSet<Inode>) -> Result<SortedFiles, CopyError> {
         let mut weighed = BTreeSet::new();
         for source in &mut self.sources {

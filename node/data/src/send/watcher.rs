@@ -28,28 +28,28 @@ const MAX_HANDLE: usize = libc::MAX_HANDLE_SZ as usize;
 /// More than the longest event.
 const MAX_EVENT: usize = 1_024;
 
-/// The reason to look at an entry. The later reasons ask for more.
+/// The reason to look at an entry. Each variant asks for more work than the variant before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Hint {
-    /// It is read if its stamp says so.
+    /// The entry is read if its stamp does not prove it unchanged.
     Touched,
-    /// It is read if its stamp says so, and so is everything below it.
+    /// The entry and all entries below it are read if their stamps do not prove them unchanged.
     Tree,
-    /// It is read.
+    /// The entry is read whatever its stamp says.
     Written,
-    /// Its name may stand for another entry now.
+    /// The name may stand for another entry now.
     Replaced,
 }
 
 /// The id of a file system and a `file_handle`, as an event has them.
 type Handle = Box<[u8]>;
 
-/// The events since the last call.
+/// The events that fanotify has queued since the queues were last drained.
 #[derive(Debug, Default)]
 pub(super) struct Events {
     /// Each entry by the index of its root and its path.
     pub(super) named: Vec<(usize, PathBuf, Hint)>,
-    /// The files that have changed. An event has only one of their names, and that one may be gone.
+    /// The files that have changed. An event has only one name of a file, and that name may be gone.
     pub(super) files: BTreeMap<Inode, Hint>,
     /// The part of `named` that a writer has closed, each with the id of that process.
     pub(super) closed: Vec<(usize, PathBuf, u32)>,
@@ -60,9 +60,9 @@ pub(super) struct Events {
 #[derive(Debug)]
 struct Queue {
     file: File,
-    /// The index of a root on its file system.
+    /// The index of a root that is on the queue's file system.
     root: usize,
-    /// Set if the agent may not open handles, as in LXC. It then reads the numbers of inodes from them.
+    /// Set if the agent may not open handles, as in LXC. The agent then decodes the inode's number from a handle.
     decoder: Option<FileSystem>,
 }
 
@@ -70,7 +70,7 @@ struct Queue {
 pub(super) struct Watcher {
     /// The queue of each device.
     queues: BTreeMap<u64, Queue>,
-    /// The queue of each device for the openings of files, if those are watched. They are no changes.
+    /// The queue of each device for the openings of files, if openings are watched. An opening is not a change.
     openings: Option<BTreeMap<u64, Queue>>,
     folders: BTreeMap<Handle, (usize, PathBuf)>,
     /// The handles of each root's folders.
@@ -87,14 +87,14 @@ fn own(descriptor: libc::c_long) -> io::Result<File> {
 }
 
 impl Queue {
-    /// Fails before Linux 5.9, without privileges before 5.13, and beyond `fs.fanotify.max_user_groups`.
+    /// Opens a queue. Fails before Linux 5.9, without privileges before 5.13, and beyond `fs.fanotify.max_user_groups`.
     fn open(root: usize, folder: &Entry) -> io::Result<Self> {
         let flags = libc::FAN_CLOEXEC | libc::FAN_NONBLOCK | libc::FAN_REPORT_DFID_NAME | libc::FAN_REPORT_FID;
         // SAFETY: the call takes no pointer.
         let init = |flags| own(unsafe { libc::fanotify_init(flags, 0) }.into());
         let file = init(flags | libc::FAN_UNLIMITED_MARKS).or_else(|_| init(flags))?;
 
-        // The folder's own handle has to prove the way to find inodes.
+        // Test with the folder's own handle that handles can be opened, or else decoded.
         let mount = folder.open_for_reading()?;
         let handle = read_handle(&mount)?;
         let Err(refusal) = open_handle(&mount, &handle[FSID..]) else { return Ok(Self { file, root, decoder: None }) };
@@ -165,7 +165,7 @@ impl Watcher {
         }
     }
 
-    /// A folder that was renamed may have its new path here already.
+    /// Forgets a handle, unless its folder was renamed and is watched under its new path already.
     fn forget_handle(&mut self, handle: &Handle, root: usize, path: &Path) {
         if self.folders.get(handle).is_some_and(|known| known.0 == root && known.1 == path) {
             self.folders.remove(handle);

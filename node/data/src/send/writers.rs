@@ -1,4 +1,4 @@
-//! The processes that write to the data, and the ways to keep them from that for a moment.
+//! The processes that write to the data, and the ways to keep them from writing for a moment.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -11,30 +11,30 @@ const CALL_POLL: Duration = Duration::from_millis(1);
 /// The restraint on the writers during one attempt at a cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hold {
-    /// They run freely.
+    /// The writers run freely.
     Nobody,
-    /// They get next to no processor time. That interrupts no system call, and proves nothing.
+    /// The writers get next to no processor time. A throttle interrupts no system call, and proves nothing.
     Throttle,
-    /// They are frozen, which interrupts their system calls as a signal does.
+    /// The writers are frozen, which interrupts their system calls as a signal does.
     Freeze,
 }
 
 /// The processes that write to the data.
 pub trait Writers: Send {
-    /// Their ids.
+    /// Returns the process ids of all writers.
     ///
     /// # Errors
-    /// They cannot be found.
+    /// The writers cannot be found.
     fn list(&mut self) -> io::Result<Vec<u32>>;
 
-    /// The ids of those that are not frozen.
+    /// Returns the process ids of the writers that are not frozen.
     fn list_running(&mut self) -> Vec<u32>;
 
     /// Returns once a hold is in force, with the time at which it began. None if a freeze takes too long, or nobody can
     /// be throttled. The hold ends by itself after `limit`. [`Self::release`] follows either way.
     ///
     /// # Errors
-    /// They cannot be held.
+    /// The writers cannot be held.
     fn hold(&mut self, hold: Hold, limit: Duration) -> io::Result<Option<Instant>>;
 
     /// Ends the hold. Returns true if no frozen writer has run, and no writer has started, since [`Self::hold`].
@@ -48,7 +48,8 @@ struct Work {
 }
 
 impl Work {
-    /// None if the thread is gone, or sleeps in a way that a signal would end. No call that changes a file does that.
+    /// Reads a thread's counters. Returns `None` if the thread is gone or in an interruptible sleep, because no call
+    /// that changes a file sleeps in that way.
     fn read(thread: &Path) -> Option<Self> {
         let stat = fs::read(thread.join("stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
@@ -64,7 +65,7 @@ impl Work {
         Some(Self { user_ticks, reads_and_writes: counts.sum() })
     }
 
-    /// The kernel estimates the user's share of the time, so one tick proves nothing.
+    /// True if the thread has moved on since `earlier`. The kernel estimates user time, so one tick proves nothing.
     const fn exceeds(&self, earlier: &Self) -> bool {
         self.reads_and_writes > earlier.reads_and_writes || self.user_ticks > earlier.user_ticks + 1
     }

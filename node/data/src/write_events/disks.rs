@@ -1,4 +1,4 @@
-//! Names all files that are written, also those that nobody follows or knows of yet.
+//! Names all files that are written, including files that no `FileWatch` follows and that the sender does not know yet.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,11 +18,11 @@ const MAX_FILES: usize = 16_384;
 /// The files on this host that have had events.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    /// Their change may go on for as long as it holds the file's lock.
+    /// The files that were changed. A change may go on for as long as its call holds the file's lock.
     pub(crate) written: BTreeSet<Identity>,
-    /// They can change without a further event.
+    /// The files that can change without a further event.
     pub(crate) unseen: BTreeSet<Identity>,
-    /// True if files may be missing.
+    /// True if `written` and `unseen` may lack files, because events were lost or too many files had events.
     pub(crate) is_incomplete: bool,
 }
 
@@ -69,7 +69,7 @@ impl DiskWatch {
         watch.prove().map(|()| watch)
     }
 
-    /// Repeats the proofs if an event has been lost since the last ones.
+    /// Repeats the proofs if an event has been lost since they were last made.
     pub(crate) fn prove(&self) -> Result<(), Unavailable> {
         self.probes.iter().try_for_each(|probe| probe.prove().inspect_err(|_| lock(&REGISTRY).record_failure_of(probe)))
     }

@@ -1,4 +1,5 @@
-//! Follows one file by its handle, which keeps no deleted file alive and goes stale when the inode number is reused.
+//! Follows one file by its handle. A handle keeps no deleted file alive, and goes stale if the inode's number is
+//! reused.
 
 use std::fs::File;
 use std::io;
@@ -52,7 +53,7 @@ impl Handle {
     }
 }
 
-/// Turns the events of one file into ranges that can be read. It trusts the tracer.
+/// Turns the events of one file into ranges that can be read. It does not check that the tracer's events are proven.
 #[derive(Debug)]
 pub(super) struct Follower {
     subscription: Subscription,
@@ -74,12 +75,13 @@ impl Follower {
         Ok(Self { subscription, dirty_pages: None, handle: Handle::of(&file)?, size })
     }
 
-    /// `neighbor` is any open file on the same file system. The epoch is `None` while the tracer does not listen.
+    /// Takes the file's changes since the last call, and the epoch, which is `None` while the tracer does not listen.
+    /// `neighbor` is any open file on the file's file system.
     pub(super) fn take(&self, neighbor: &File) -> (Written, Option<Epoch>) {
         self.take_with(|flags| self.handle.open(neighbor, flags))
     }
 
-    /// Takes the changes of a file that `open` provides. The handle of a file without a name may not open.
+    /// Takes the changes of the file, which `open` opens, because the handle of a file without a name may fail to open.
     pub(super) fn take_with(&self, open: impl FnOnce(i32) -> io::Result<File>) -> (Written, Option<Epoch>) {
         let mut known_size = lock(&self.size);
         let pages = self.dirty_pages.as_ref().map(|pages| pages.take().0);
@@ -110,11 +112,11 @@ impl Follower {
     }
 }
 
-/// Has the kernel write the dirty pages of a file, and waits for that. Each mapping of them then faults at its next
-/// write. Returns false if the kernel fails.
+/// Has the kernel write the dirty pages of a file, and waits until it has. The next write to each page through a
+/// mapping then faults. Returns false if the kernel fails.
 pub(crate) fn write_dirty_pages(file: &File) -> bool {
-    // Without the waits, the kernel skips a dirty page that is still being written. The mappers have their own
-    // descriptors, so they still hear of a disk's error.
+    // Without the waits, the kernel skips a dirty page that is still being written. The processes that map the file
+    // have their own descriptors, so a disk's error is still reported to them.
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: the descriptor is open, and the call takes no pointer.
     unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
@@ -128,15 +130,15 @@ pub(crate) fn wait_for_lock(entry: &Entry) -> io::Result<()> {
     if !entry.metadata.is_dir() {
         return Ok(());
     }
-    // Any listing takes the lock, also that of a folder that is gone. The buffer holds the longest name.
+    // Any listing takes the folder's lock, even if the folder is deleted. The buffer holds the longest name.
     match RawDir::new(entry.open_for_reading()?, &mut [MaybeUninit::uninit(); 320]).next() {
         None | Some(Ok(_) | Err(Errno::NOENT)) => Ok(()),
         Some(Err(error)) => Err(error.into()),
     }
 }
 
-/// Waits for the inode's lock. Writers hold it while they emit their event: XFS emits it before it copies the data,
-/// and ext4 before it raises the size. ext4 takes the lock for `SEEK_DATA`, and XFS for a read.
+/// Waits for the inode's lock. Writers hold the lock while they emit their event: XFS emits the event before it copies
+/// the data, and ext4 before it raises the size. ext4 takes the lock for `SEEK_DATA`, and XFS for a read.
 fn wait_for_writer(file: &File) -> io::Result<()> {
     const BEYOND_THE_END: u64 = i64::MAX as u64 - 1;
     match rustix::fs::seek(file, SeekFrom::Data(BEYOND_THE_END)) {

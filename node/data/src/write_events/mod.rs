@@ -6,7 +6,7 @@
 //! The caller has to cover what causes no event:
 //!
 //! - Writes through a mapping. The creation of a shared writable mapping is reported. With
-//!   [`FileWatch::sees_mapped_writes`], so is the first write to each clean page.
+//!   [`FileWatch::sees_mapped_writes`], the first write to each clean page is reported too.
 //! - The end of an asynchronous direct write, unless [`FileWatch::sees_direct_writes`].
 //! - Growth without a write. Such bytes are zero.
 
@@ -49,7 +49,7 @@ static REGISTRY: Mutex<Registry> =
 /// The changes to a file since the previous [`FileWatch::take`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Written {
-    /// Sorted and merged. They may cover more than was written, and reach beyond the end of the file.
+    /// The written ranges, sorted and merged. They may cover more than was written, and reach beyond the file's end.
     Ranges(Vec<Range<u64>>),
     /// Any byte may have changed, and the change may still be under way.
     Unknown,
@@ -77,12 +77,13 @@ fn cannot<E: Into<io::Error>>(action: &'static str) -> impl Fn(E) -> Unavailable
     move |error| Unavailable::Io { action, error: Arc::new(error.into()) }
 }
 
-/// Passes a panic on, which `parking_lot` would not. The thread that panicked may have dropped an event.
+/// Locks a mutex, and panics if it is poisoned, because the thread that panicked may have dropped an event. That is why
+/// this module does not use `parking_lot`.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a thread panicked while it handled write events")
 }
 
-/// The kind of an entry's file system, if that reports the writes to it.
+/// The kind of an entry's file system. Fails if that file system has no write events.
 fn find_kind(entry: &Entry) -> Result<Kind, Unavailable> {
     let inspect = cannot("inspect the file");
     let magic = rustix::fs::statfs(entry.alias()).map_err(&inspect)?.f_type as u32;
@@ -106,7 +107,8 @@ pub(crate) struct FileWatch {
 }
 
 impl FileWatch {
-    /// Starts to follow `file`. `folder` is on the same file system, and takes a probe file without a name.
+    /// Starts to follow `file`. A probe file without a name is created in or beside `folder`, which must be on the file
+    /// system of `file`.
     pub(crate) fn start(file: &Entry, folder: &Entry) -> Result<Self, Unavailable> {
         let kind = find_kind(file)?;
         if !file.metadata.is_file() {
@@ -180,7 +182,7 @@ impl Registry {
         // The tracer comes first, so that a kernel without one wakes no disk.
         let proven = match self.find_or_start_tracer() {
             Ok(tracer) => {
-                // A folder that takes no file says nothing about its file system, so this failure is not remembered.
+                // A folder that refuses a new file says nothing about its file system, so this error is not remembered.
                 let file = proof::create_file(folder).map_err(cannot("create a probe file"))?;
                 Probe::start(tracer, kind, file)
             }
@@ -204,7 +206,7 @@ impl Registry {
         Ok(tracer)
     }
 
-    /// Keeps new watches from using a probe whose proof has failed for good.
+    /// Keeps new watches from using a probe whose proof has failed permanently.
     fn record_failure_of(&mut self, probe: &Arc<Probe>) {
         let Some(failure) = probe.failure.get() else { return };
         for (device, _) in self.probes.extract_if(.., |_, known| known.as_ptr() == Arc::as_ptr(probe)) {

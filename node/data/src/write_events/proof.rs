@@ -1,4 +1,5 @@
-//! Proves that a file system's events arrive: changes a probe file in each way on each processor, and expects them.
+//! Proves that a file system's events arrive: changes a probe file in each way on each processor, and checks the
+//! events.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -47,7 +48,7 @@ const WAYS: [Way; 9] = [
     ("a hole", Expected::Unknown, |file| allocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE)),
     ("zeroing", Expected::Unknown, |file| allocate(file, FallocateFlags::ZERO_RANGE)),
     ("an insertion", Expected::Unknown, |file| allocate(file, FallocateFlags::INSERT_RANGE)),
-    // The size is restored, so that only an event can reveal these two.
+    // A collapse and a truncation both restore the size, so that only an event can reveal them.
     ("a collapse", Expected::Unknown, |file| {
         let size = file.metadata()?.len();
         allocate(file, FallocateFlags::COLLAPSE_RANGE).and_then(|()| file.set_len(size))
@@ -73,8 +74,8 @@ fn allocate(file: &File, mode: FallocateFlags) -> io::Result<()> {
     }
 }
 
-/// Creates a file beside a folder, or else in it: inotify tells the programs that watch a folder even of a file
-/// without a name.
+/// Creates a probe file without a name, preferably in the parent of `folder`, or else in `folder`. The parent comes
+/// first because inotify reports even such a file to the programs that watch the folder.
 pub(super) fn create_file(folder: &Entry) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let create_in = |folder: &Entry| rustix::fs::open(folder.alias(), flags, Mode::RUSR | Mode::WUSR).map(File::from);
@@ -87,16 +88,17 @@ pub(super) fn create_file(folder: &Entry) -> io::Result<File> {
     Ok(create_in(folder)?)
 }
 
-/// The probe file of one file system. While it is open, no other file system can get the same device number.
+/// The probe file of one file system. While the file is open, no other file system can get its device number.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) tracer: Arc<Tracer>,
     pub(super) file: File,
-    /// A failed proof is final.
+    /// The reason why a proof has failed. After a failure, the probe tries no further proof.
     pub(super) failure: OnceLock<Unavailable>,
     /// The epoch of the last proof. The lock is held during a proof.
     proven: Mutex<Option<Epoch>>,
-    /// True if the last proof has also seen the writes through a mapping. The other events work without those.
+    /// True if the last proof has also seen writes through a mapping. The other events are usable even if this is
+    /// false.
     pub(super) reports_dirty_pages: AtomicBool,
 }
 
@@ -129,7 +131,7 @@ impl Probe {
             if *proven == Some(epoch) {
                 return Ok(());
             }
-            // A thread of its own keeps the caller's affinity intact.
+            // The proof runs in a new thread, so that the caller's processor affinity stays as it is.
             let outcome = std::thread::scope(|scope| {
                 let thread = std::thread::Builder::new().spawn_scoped(scope, || self.try_all_ways(epoch, &cpus));
                 let thread = thread.map_err(cannot("start the thread for the proof"))?;
@@ -198,7 +200,7 @@ impl Probe {
             if unsafe { libc::read(reader.as_raw_fd(), mapping.start.add(UNIT as usize).cast(), 1) } != 1 {
                 return Err(io::Error::last_os_error());
             }
-            // Lost events end the epoch, and the next one gets its own proof.
+            // Lost events end the epoch, and the next epoch gets its own proof.
             if !pages.take().0.into_ranges(0).is_some_and(|ranges| ranges.iter().any(|it| it.contains(&UNIT))) {
                 return Ok(false);
             }

@@ -75,12 +75,12 @@ impl Event {
         Ok((u64::from_ne_bytes(values[1]), u64::from_ne_bytes(values[2])))
     }
 
-    /// An event can be enabled and yet not run.
+    /// True if the event has run for all the time since it was opened. An event can be enabled and yet not run.
     fn has_kept_pace(&self) -> bool {
         self.read_times().is_ok_and(|(enabled, running)| enabled.wrapping_sub(running) == self.lag)
     }
 
-    /// An event's times stop for good when its processor goes offline, even if the processor returns.
+    /// True if the event's times advance. They stop permanently when its processor goes offline, even if it returns.
     fn is_advancing(&self) -> bool {
         let Ok(first) = self.read_times() else { return false };
         let start = Instant::now();
@@ -107,12 +107,12 @@ pub(super) struct Ring {
     size: usize,
     /// The first event owns the ring and reports mappings.
     events: Vec<Event>,
-    /// True if the previous records have filled the ring. The kernel's notice of that loss is no new loss.
+    /// True if the previous records have filled the ring. That loss is known, so the kernel's notice of it is ignored.
     was_full: bool,
 }
 
 impl Ring {
-    /// `size` is a power of two.
+    /// Opens the events of one processor, with a ring of `size` bytes. `size` must be a power of two.
     pub(super) fn open(cpu: usize, size: usize, layouts: &[Layout]) -> io::Result<Self> {
         let page = page_size();
         let size = size.max(page);
@@ -169,7 +169,7 @@ impl Ring {
         }
         let records = self.copy(start, end);
         tail.store(end, Ordering::SeqCst);
-        // The kernel announces a loss only with the next record that fits, so a ring that was almost full counts too.
+        // The kernel announces a loss only with the next record that fits, so an almost full ring counts as a loss.
         let had_room = head.load(Ordering::SeqCst) - start + RECORD_LIMIT <= self.size as u64;
         let expects_notice = std::mem::replace(&mut self.was_full, !had_room);
         had_room && decode(&records, layouts, expects_notice, &mut report).is_some()
@@ -218,9 +218,9 @@ fn decode(
                 }
             }
             perf::PERF_RECORD_LOST if expects_notice => expects_notice = false,
-            // The kernel sends these to every event that asks for mappings.
+            // The kernel sends forks and exits to every event that asks for mappings.
             perf::PERF_RECORD_FORK | perf::PERF_RECORD_EXIT => {}
-            // Among the others are lost records and throttling.
+            // Any other record may announce lost records or throttling.
             _ => return None,
         }
     }

@@ -21,8 +21,8 @@ const NOTHING: Written = Written::Ranges(Vec::new());
 
 /// Runs a test in a folder of the temporary file system, and in one on XFS.
 fn on_each_file_system(name: &str, test: impl Fn(&Path) + Sync) {
-    // The tests take turns, since lost events concern all watches of the process. They keep the tracer, which is
-    // slow to close.
+    // The tests take turns, since lost events concern all watches of the process. They share one tracer, because a
+    // tracer is slow to close.
     static TURN: Mutex<Option<Arc<Tracer>>> = Mutex::new(None);
     if dunlin_test_host::skips_root_test() {
         return;

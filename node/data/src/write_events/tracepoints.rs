@@ -44,7 +44,7 @@ pub(super) fn identify((device, inode): FileId) -> Identity {
 pub(super) enum Kind {
     Ext4,
     Xfs,
-    /// The pages of all file systems that become dirty. Only a followed mapping needs them.
+    /// The pages of all file systems that become dirty. These events are needed only to follow a mapped file.
     DirtyPages,
 }
 
@@ -77,7 +77,7 @@ enum Meaning<F> {
         offset: F,
         result: F,
     },
-    /// The change follows at any time, and waiting for the file's lock does not wait for it.
+    /// The event announces a change that follows at any time. Waiting for the file's lock does not wait for the change.
     Announcement,
     FreeFrom(F),
     /// A clean folio has become dirty. The field is the index of its first page.
@@ -112,7 +112,7 @@ const EXT4: &[Tracepoint] = &[
     write("ext4/ext4_write_end", "pos", "len"),
     write("ext4/ext4_journalled_write_end", "pos", "len"),
     unknown("ext4/ext4_truncate_exit"),
-    // Linux 6.1 reports these four before it takes the lock, and some ranges have no later event.
+    // Linux 6.1 reports the next four operations before it takes the lock, and some ranges have no later event.
     announcement("ext4/ext4_punch_hole"),
     announcement("ext4/ext4_zero_range"),
     announcement("ext4/ext4_collapse_range"),
@@ -137,7 +137,7 @@ const XFS: &[Tracepoint] = &[
 const DIRTY_PAGES: &[Tracepoint] =
     &[Tracepoint { meaning: Meaning::DirtyFolio("index"), ..unknown("writeback/writeback_dirty_folio") }];
 
-/// The tracepoints for direct writes. The first one that exists is used; Linux has the best one since 6.4.
+/// The tracepoints for direct writes, best first. The first that exists is used. `iomap_dio_complete` needs Linux 6.4.
 pub(super) const DIRECT: &[Tracepoint] = &[
     Tracepoint {
         meaning: Meaning::DirectCompletion { offset: "pos", result: "ret" },
@@ -259,7 +259,7 @@ impl Layout {
             Meaning::FreeFrom(offset) => Change::FreeFrom(offset.read(event)?),
             Meaning::DirtyFolio(index) => {
                 let disk = CStr::from_bytes_until_nul(event.get(self.device.offset..)?).ok()?.to_string_lossy();
-                // Other names belong to file systems without write events.
+                // A disk name that is not `MAJOR:MINOR` belongs to a file system without write events.
                 if let Some(file) = page_owner_id(&disk, self.inodes.first()?.read(event)?) {
                     report(file, Change::Write(bound_folio(index.read(event)?, page_size() as u64)));
                 }
@@ -275,7 +275,8 @@ impl Layout {
     }
 }
 
-/// The bytes that a folio can cover. It is aligned to its own size, and has at most the pages of one page table.
+/// The bytes that the folio at page `index` can cover at most. A folio is aligned to its own size, and has at most the
+/// pages of one page table.
 pub(super) fn bound_folio(index: u64, page_size: u64) -> Range<u64> {
     let pages = (index | (page_size / 8)).isolate_lowest_one();
     index.saturating_mul(page_size)..index.saturating_add(pages).saturating_mul(page_size)

@@ -17,7 +17,7 @@ use super::ring::Ring;
 use super::tracepoints::{FileId, Kind, Layout, Tracepoint, file_id, is_page_owner, page_owner_id};
 use super::{Unavailable, cannot, lock};
 
-/// The memory for the rings of all processors, as far as the limits of one ring allow.
+/// The memory for the rings of all processors together. Each ring still gets between `MIN_RING` and `MAX_RING` bytes.
 const RING_BUDGET: usize = 4 << 20;
 const MIN_RING: usize = 64 << 10;
 pub(super) const MAX_RING: usize = 1 << 20;
@@ -30,7 +30,7 @@ const STOP: u64 = 1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Epoch(u64);
 
-/// Owns the thread that drains the rings. That thread also closes the events, which is slow.
+/// Owns the thread that drains the rings. That thread also closes the events, because closing them is slow.
 #[derive(Debug)]
 pub(super) struct Tracer {
     pub(super) state: Arc<Mutex<State>>,
@@ -61,7 +61,7 @@ impl Tracer {
         }));
         let tracer = Self { state: Arc::clone(&state), stop: Arc::clone(&stop) };
         std::thread::Builder::new().name("write-events".into()).spawn(move || {
-            // epoll forgets a descriptor that is closed, so this one has to outlive the tracer.
+            // epoll forgets a descriptor that is closed, so `stop` has to outlive the tracer.
             let _stop = stop;
             let mut buffer = [MaybeUninit::uninit(); 64];
             loop {
@@ -92,7 +92,7 @@ impl Tracer {
     /// Collects the pages of a file that become dirty, if the tracer listens to [`Kind::DirtyPages`].
     pub(super) fn subscribe_to_pages(self: &Arc<Self>, device: u64, inode: u64) -> io::Result<Subscription> {
         let folder = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-        // The folder of a partition lies in that of its disk.
+        // The folder of a partition lies in the folder of its disk, which has the link `bdi`.
         let link = fs::read_link(format!("{folder}/bdi")).or_else(|_| fs::read_link(format!("{folder}/../bdi")))?;
         let file = link.file_name().and_then(|disk| page_owner_id(disk.to_str()?, inode));
         Ok(self.subscribe_to(file.ok_or(io::ErrorKind::InvalidData)?))
@@ -180,7 +180,7 @@ pub(super) struct State {
     next_number: u64,
     /// The kernel's count of device events. It grows when a processor comes online.
     device_events: File,
-    /// The time of the last check, and the text of `device_events` then.
+    /// The time of the last check, and the text that `device_events` had at that time.
     checked: (Instant, [u8; 24]),
 }
 

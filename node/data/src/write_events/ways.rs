@@ -27,7 +27,7 @@ pub(crate) const BUFFERED: [(&str, Way); 9] = [
     ("copy_file_range", by_copy_file_range),
 ];
 
-/// These open the file again with `O_DIRECT`, for one write.
+/// The ways of direct writing. Each opens the file again with `O_DIRECT`, for one write.
 pub(crate) const DIRECT: [(&str, Way); 3] = [
     ("direct pwrite", |file, offset, data| by_pwrite(&open_direct(file), offset, data)),
     ("direct libaio", |file, offset, data| by_libaio(&open_direct(file), offset, data)),
@@ -148,7 +148,7 @@ fn by_sendfile(mut file: &File, offset: u64, data: &[u8]) {
     assert_eq!(rustix::fs::sendfile(file, &source, None, data.len()), Ok(data.len()));
 }
 
-/// The source is not aligned to a block, so the file system cannot make a reflink.
+/// Copies from a source offset that is not aligned to a block, so that the file system cannot make a reflink.
 fn by_copy_file_range(file: &File, mut offset: u64, data: &[u8]) {
     let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap();
     let source = tempfile::tempfile_in(path.parent().unwrap()).unwrap();
@@ -156,7 +156,7 @@ fn by_copy_file_range(file: &File, mut offset: u64, data: &[u8]) {
     assert_eq!(rustix::fs::copy_file_range(&source, Some(&mut 1), file, Some(&mut offset), data.len()), Ok(data.len()));
 }
 
-/// Shares the blocks of a new file in `folder`. The offset and the length must be aligned. Only XFS and Btrfs can.
+/// Writes by cloning the blocks of a new file in `folder`. Needs XFS or Btrfs, and an aligned offset and length.
 pub(crate) fn clone_into(file: &File, offset: u64, data: &[u8], folder: &Path) -> io::Result<()> {
     let source = tempfile::tempfile_in(folder)?;
     source.write_all_at(data, 0)?;
