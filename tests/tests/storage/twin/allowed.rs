@@ -9,7 +9,7 @@ use super::reports::LOST_LAST;
 use super::side::Runner;
 
 struct Allowed {
-    /// The bold words of its item under "What differs from Compose".
+    /// The bold words of its item under "What differs from Compose". Several entries can share an item.
     manual: &'static str,
     reason: &'static str,
     covers: fn(&Difference) -> bool,
@@ -45,12 +45,12 @@ const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        manual: "A copy can hold up a busy container.",
+        manual: "A program can notice the copy of its data.",
         reason: "a copy needs a moment without writes, and a quota interrupts no call",
         covers: |difference| difference.aspect == "other CPU quota" && difference.only_dunlin == ["for a moment"],
     },
     Allowed {
-        manual: "A copy marks its volume or folder",
+        manual: "A program can notice the copy of its data.",
         reason: "only a mark on the data itself shows that it has returned from a snapshot",
         covers: |difference| {
             let is_marked = match &*difference.aspect {
@@ -62,7 +62,7 @@ const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        manual: "A takeover can lack the last writes",
+        manual: "Failover can cut containers off, and lose their last writes.",
         reason: "the application does not wait for the standby",
         covers: |difference| is_takeover(difference) && difference.only_dunlin == [LOST_LAST],
     },
@@ -74,7 +74,6 @@ const NOT_EXERCISED: &[&str] = &[
     "dunlin restarts some containers that Docker leaves alone",
     "Images come from the registry, not from your engine.",
     "An `external` network that exists in Docker is not joined.",
-    "`docker compose VERB` becomes [`dunlin compose VERB`](compose-commands.md).",
 ];
 
 fn is_takeover(difference: &Difference) -> bool {
