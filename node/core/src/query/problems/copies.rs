@@ -94,6 +94,23 @@ fn explain_own_copy(view: &View, group: &DataGroup) -> (String, &'static str) {
     }
 }
 
+/// The data that a user has asked to protect, and that its group cannot copy.
+fn list_exclusions(view: &View, group: &DataGroup) -> Vec<ProblemRow> {
+    let asked =
+        group.excluded.iter().filter(|(name, _)| view.protection_of(name).is_some_and(|it| it.size_limit.is_none()));
+    let rows = asked.map(|(name, why)| ProblemRow {
+        node: Some(home_name(view, group.home)),
+        remedy: advise_on_exclusion(view, name),
+        ..ProblemRow::new(
+            &ProblemReason::NoStandby,
+            SubjectKind::Volume,
+            name.to_string(),
+            format!("is not copied: {why}"),
+        )
+    });
+    rows.collect()
+}
+
 fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
     let view = node.view();
     let home = home_name(view, group.home);
@@ -102,13 +119,7 @@ fn of_group(node: &Node, id: GroupId, group: &DataGroup) -> Vec<ProblemRow> {
         remedy,
         ..ProblemRow::new(&reason, SubjectKind::Volume, volume, text)
     };
-    let asked =
-        group.excluded.iter().filter(|(name, _)| view.protection_of(name).is_some_and(|it| it.size_limit.is_none()));
-    let not_copied = asked.map(|(name, why)| {
-        let remedy = advise_on_exclusion(view, name);
-        row(ProblemReason::NoStandby, name.to_string(), format!("is not copied: {why}"), remedy)
-    });
-    let mut rows: Vec<ProblemRow> = not_copied.collect();
+    let mut rows = list_exclusions(view, group);
     let Some(first) = group.members.keys().next().map(ToString::to_string) else { return rows };
     let others: Vec<String> = group.members.keys().skip(1).map(ToString::to_string).collect();
     let with = if others.is_empty() { String::new() } else { format!("(with {}) ", listed(others)) };
