@@ -377,7 +377,7 @@ impl OldDataKeeper {
                 if next.as_ref() != Some(old) {
                     effects.batch.push(write_old_data(*id, next.as_ref()));
                 }
-            } else if let Some(step) = task.choose_step(view, old, now) {
+            } else if let Some(step) = task.choose_step(cluster, old, now) {
                 let is_inquiry =
                     matches!(step, OldDataStep::Find(_) | OldDataStep::FindPoint(_) | OldDataStep::Compare(..));
                 task.touched = if is_inquiry { MovedData::new() } else { view.old_members(old) };
@@ -393,12 +393,19 @@ impl OldDataKeeper {
 impl Task {
     /// The next step with old data: compare it, save it, and release it. It waits until the services have been ready at
     /// the new home for a while, because an operator may want to return to this data until then.
-    fn choose_step(&mut self, view: &View, old: &OldData, now: Instant) -> Option<OldDataStep> {
+    fn choose_step(&mut self, cluster: Snapshot<'_>, old: &OldData, now: Instant) -> Option<OldDataStep> {
+        let view = cluster.view;
         let members = view.old_members(old);
         // The record may have arrived before the new homes.
         let is_home = old.members.iter().any(|(name, since)| view.is_home_of(old.node, name, *since));
-        let is_quiet =
-            !is_home && !old.is_released && view.find_live_overlap(old).is_none() && is_settled(view, &members);
+        // A fenced container writes on until its kill has arrived.
+        let has_writer =
+            cluster.owned.values().any(|own| own.is_paused && own.may_run() && overlaps(&members, &own.reach(view)));
+        let is_quiet = !is_home
+            && !has_writer
+            && !old.is_released
+            && view.find_live_overlap(old).is_none()
+            && is_settled(view, &members);
         self.settled_since = is_quiet.then(|| self.settled_since.unwrap_or(now));
         if self.is_running || self.next_at.is_some_and(|at| at > now) {
             return None;
