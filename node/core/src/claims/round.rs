@@ -168,12 +168,13 @@ impl Scheduler {
             let Round { step, now, .. } = *round;
             let replica = &unowned.replica;
             let position = wave::ladder_position(cluster, replica, &unowned.current, position);
-            let is_held = round.isolated_until > round.free_since && cluster.view.highest_epoch(replica).is_some();
+            let has_home = cluster.view.find_data_home(replica, &unowned.current.service.spec).is_some();
+            let is_held =
+                round.isolated_until > round.free_since && !has_home && cluster.view.highest_epoch(replica).is_some();
             let free_since = if is_held { round.isolated_until } else { round.free_since };
             let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
             // Each node restarts a ladder when it learns of free room. Nodes after the first position wait longer, in
             // case the first node learns of it late. The home of a replica's data has no rival.
-            let has_home = cluster.view.find_data_home(replica, &unowned.current.service.spec).is_some();
             let delay = match position {
                 Some(0) if has_home => Duration::ZERO,
                 Some(0) => step,
@@ -289,9 +290,11 @@ impl Scheduler {
             };
             // Without a majority no node could run it, so it must not take room in the plan.
             let lacks_majority = current.service.spec.prefer == Prefer::Majority && !has_majority;
-            if view.find_data_home(&replica, &current.service.spec).is_some_and(|home| !view.is_up(home)) {
+            let home = view.find_data_home(&replica, &current.service.spec);
+            if home.is_some_and(|home| !view.is_up(home)) {
                 self.schedule.park(&replica);
-            } else if isolated_until > now && view.highest_epoch(&replica).is_some() {
+            } else if isolated_until > now && home.is_none() && view.highest_epoch(&replica).is_some() {
+                // The hold spares a replica with data, because no node but its home can be running it.
                 self.schedule.reschedule(&replica, Some(isolated_until));
             } else if lacks_majority || awaits_cluster_clock(cluster, &replica) {
                 self.schedule.reschedule(&replica, Some(now + RETRY));
