@@ -152,7 +152,7 @@ fn may_fork(world: &World, no: HostNo, group: GroupId) -> bool {
     // A home that is cut off may feed a standby with writes that a takeover has dropped.
     let succession = world.ready_node(no).and_then(|node| node.view().successions().get(&group));
     !world.data.losses.is_empty()
-        || world.data.failover.is_overridden
+        || world.data.failover.may_have_dropped_writes()
         || succession.is_some_and(|record| !record.takeovers.is_empty())
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn check_fork(world: &mut World, no: HostNo, point: &str) {
     let is_ancestor = |(name, version): (&VolumeName, &Version)| {
         world.data.failover.latest.get(name).is_some_and(|latest| world.data.includes(*latest, *version))
     };
-    let has_gone_back = !world.data.losses.is_empty() || world.data.failover.is_overridden;
+    let has_gone_back = !world.data.losses.is_empty() || world.data.failover.may_have_dropped_writes();
     if !has_gone_back && saved.content.iter().all(is_ancestor) {
         report(world, no, "false-fork", "sets a point aside, although the data in use has all its writes");
     }

@@ -1,8 +1,12 @@
 //! P13: data with failover has one writer, a takeover loses little and happens only if the home has failed, and the
-//! lease stops no service whose host has not failed. A process writes as soon as it is thawed, so one that continues
-//! after a takeover is a second writer.
+//! lease stops no service whose host has not failed.
 //!
-//! The first two end with an operator's override, a disk that goes back in time, or a suspended host.
+//! One writer means that no two hosts acknowledge writes to clients outside the group. A fenced process writes on, but
+//! acknowledges nothing, so its writes count neither as a second writer nor as a loss. P12 checks that they are kept.
+//! A process acknowledges a write as soon as its pause ends, so one that continues after a takeover is a second writer.
+//!
+//! An operator's override, a disk that goes back in time, or a suspended host ends the promises about writers and
+//! takeovers. A restore ends only those about takeovers.
 
 use dunlin_core::Node;
 use dunlin_core::data::failover::MAX_LOSS;
@@ -38,6 +42,10 @@ fn report(world: &mut World, no: HostNo, topic: &str, what: &str) {
 }
 
 fn is_promised(world: &World) -> bool {
+    is_one_writer_promised(world) && !world.data.failover.has_restored
+}
+
+fn is_one_writer_promised(world: &World) -> bool {
     let failover = &world.data.failover;
     failover.is_asked
         && !failover.is_overridden
@@ -45,29 +53,36 @@ fn is_promised(world: &World) -> bool {
         && world.hosts.iter().all(|host| host.suspended.is_none())
 }
 
-/// Checks a write before it is made.
+/// Checks an acknowledged write before it is made.
 pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName) {
     let is_fresh = world.data.failover.installed.remove(&(no, name.clone()));
-    let Some(latest) = world.data.failover.latest.get(name).copied().filter(|_| is_promised(world)) else { return };
+    if !is_one_writer_promised(world) {
+        return;
+    }
+
     let is_writer = |other: &HostNo| {
-        let mut running = world.hosts[*other as usize].processes.all.values().filter(|process| process.can_write());
+        let mut running =
+            world.hosts[*other as usize].processes.all.values().filter(|process| process.can_acknowledge());
         *other != no && running.any(|process| world.data.volumes_in(process).contains(name))
     };
     if let Some(other) = world.data.failover.writers[name].iter().copied().find(is_writer) {
-        return report(world, no, "writers", &format!("writes to {name} while a process on host {other} does"));
+        return report(world, no, "writers", &format!("acknowledges a write to {name} while host {other} does"));
     }
+
+    let Some(latest) = world.data.failover.latest.get(name).copied().filter(|_| is_promised(world)) else { return };
     let own = world.store(no).places.get(name).map_or(0, |files| files.version);
     if world.data.includes(own, latest) {
         return;
     }
-    let lost = world.data.first_write_after(own, latest).map_or(0, |first| world.data.written_at(latest) - first);
+    let lost =
+        world.data.first_acknowledged_after(own, latest).map_or(0, |first| world.data.written_at(latest) - first);
     // A volume that the old home has created in its last seconds is in no copy, so the new home creates it again.
     let is_new =
         own == 0 && name.0.ends_with(ADDED_VOLUME) && world.data.copied.iter().all(|(.., copied)| copied != name);
     if !is_fresh && !is_new {
-        report(world, no, "old-data", &format!("writes to {name} without the writes of the last home"));
+        report(world, no, "old-data", &format!("acknowledges a write to {name} without those of the last home"));
     } else if lost > (MAX_LOSS + LEASE).as_secs() * SECOND {
-        report(world, no, "loss", &format!("has taken {name} over without {} s of writes", lost / SECOND));
+        report(world, no, "loss", &format!("has taken {name} over without {} s of acknowledged writes", lost / SECOND));
     }
 }
 

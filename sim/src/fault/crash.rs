@@ -42,12 +42,9 @@ impl World {
         self.follow_power_change();
         let host = &mut self.hosts[no as usize];
         let processes = std::mem::take(&mut host.processes.all);
-        for (alloc, Process { replica, behaviour, is_paused, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
-            if !is_paused {
-                self.write_data(no, &replica.service, behaviour.version);
-            }
-            self.process_lost(no, &replica, alloc, behaviour, "its host dies");
-            self.truth.self_exited.remove(&replica);
+        for (alloc, process) in processes.into_iter().filter(|(_, p)| p.runs()) {
+            self.lose_with_host(no, alloc, &process, "its host dies");
+            let replica = process.replica;
             // A replica of a global service cannot move to another host.
             if !matches!(replica.slot, Slot::Node(_)) {
                 self.truth.start_failover(self.now, &replica);
@@ -57,6 +54,15 @@ impl World {
                 self.truth.figures.moves_minimum += 1;
             }
         }
+    }
+
+    /// Ends a running process whose host goes down. It writes until then, unless it is frozen.
+    fn lose_with_host(&mut self, no: HostNo, alloc: AllocId, process: &Process, why: &str) {
+        if let Some(kind) = process.write_kind() {
+            self.write_data(no, &process.replica.service, process.behaviour.version, kind);
+        }
+        self.process_lost(no, &process.replica, alloc, process.behaviour, why);
+        self.truth.self_exited.remove(&process.replica);
     }
 
     /// Restarts the agents one after another, as in a rolling upgrade of the cluster.
@@ -124,14 +130,8 @@ impl World {
             DiskState::Lost => {
                 host.power += 1;
                 let processes = std::mem::take(&mut host.processes.all);
-                for (alloc, Process { replica, behaviour, is_paused, .. }) in
-                    processes.into_iter().filter(|(_, p)| p.runs())
-                {
-                    if !is_paused {
-                        self.write_data(no, &replica.service, behaviour.version);
-                    }
-                    self.process_lost(no, &replica, alloc, behaviour, "its host is reinstalled");
-                    self.truth.self_exited.remove(&replica);
+                for (alloc, process) in processes.into_iter().filter(|(_, p)| p.runs()) {
+                    self.lose_with_host(no, alloc, &process, "its host is reinstalled");
                 }
                 let host = &mut self.hosts[no as usize];
                 let before = host.id;

@@ -23,6 +23,7 @@ use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
 use crate::world::store::{Cut, Files, Origin, Store};
+use crate::world::workload::WriteKind;
 
 /// The core hears of a cut this often.
 const REPORT_INTERVAL: Nanos = 15 * SECOND;
@@ -69,7 +70,7 @@ impl World {
     }
 
     /// Lets a process write to each of its volumes.
-    pub(crate) fn write_data(&mut self, no: HostNo, service: &ServiceKey, version: u64) {
+    pub(crate) fn write_data(&mut self, no: HostNo, service: &ServiceKey, version: u64, kind: WriteKind) {
         let volumes = self.data.volumes_of(service, version);
         for name in &volumes {
             self.data.failover.writers.entry(name.clone()).or_default().insert(no);
@@ -78,10 +79,12 @@ impl World {
             return;
         }
         for name in volumes {
-            p13_failover::check_write(self, no, &name);
-            p15_rollback::check_write(self, no, &name, version);
+            if kind == WriteKind::Acknowledged {
+                p13_failover::check_write(self, no, &name);
+                p15_rollback::check_write(self, no, &name, version);
+            }
             let store = &mut self.hosts[no as usize].disk.data;
-            self.data.write(name.clone(), store.places.entry(name).or_default(), version, self.now);
+            self.data.write(name.clone(), store.places.entry(name).or_default(), version, kind, self.now);
             p12_data::record_state(self, no);
         }
     }
@@ -106,14 +109,15 @@ impl World {
         let pause = if self.data.hastened_at.is_some() { FAST_HOUR } else { UPKEEP_PAUSE };
         for no in 0..self.host_count() {
             let host = &self.hosts[no as usize];
-            let running =
-                host.processes.all.values().filter(|it| it.can_write() && host.clock.suspended_until <= self.now);
-            let writers: Vec<_> = running.map(|it| (it.replica.service.clone(), it.behaviour.version)).collect();
+            let awake = host.processes.all.values().filter(|_| host.clock.suspended_until <= self.now);
+            let writers: Vec<_> = awake
+                .filter_map(|it| Some((it.write_kind()?, it.replica.service.clone(), it.behaviour.version)))
+                .collect();
             if host.answers(self.now) && (self.now / SECOND + 7 * u64::from(no)).is_multiple_of(pause) {
                 self.begin_upkeep(no);
             }
-            for (service, version) in writers {
-                self.write_data(no, &service, version);
+            for (kind, service, version) in writers {
+                self.write_data(no, &service, version, kind);
             }
             p12_data::record_unheard(self, no);
             p12_data::check_lag(self, no);

@@ -173,7 +173,7 @@ impl World {
                 let due: Vec<(VolumeName, Sealed)> = together.filter(|(_, seal)| !seal.is_installed).collect();
                 p12_data::check_installation(self, no, &due);
                 let is_restore = due.iter().any(|(_, seal)| seal.origin == Origin::Restore);
-                self.data.failover.is_overridden |= is_restore;
+                self.data.failover.has_restored |= is_restore;
                 if let Some(restored_in) = &mut self.data.restored_in
                     && is_restore
                 {

@@ -46,7 +46,7 @@ use crate::world::internet::Internet;
 use crate::world::net::{HostNo, Net};
 use crate::world::past_records::{by_slot, roster};
 use crate::world::queue::{MS, Nanos, Queue, SECOND};
-use crate::world::workload::{Behaviour, Effect, ProcessStep};
+use crate::world::workload::{Behaviour, Effect, Process, ProcessStep, WriteKind};
 use crate::world::{World, boot};
 
 /// One unit of the cost that the core counts: about a microsecond on a fast CPU.
@@ -380,6 +380,7 @@ impl World {
     fn process_step(&mut self, no: HostNo, alloc: AllocId, attempt: u32, step: ProcessStep) {
         let host = &mut self.hosts[no as usize];
         let ran = host.processes.all.get(&alloc).is_some_and(|p| p.runs());
+        let write_kind = host.processes.all.get(&alloc).and_then(Process::write_kind);
         let Some((event, effects)) = host.processes.step(alloc, attempt, step, self.now, host.clock, &mut host.rng)
         else {
             return;
@@ -408,9 +409,10 @@ impl World {
                 p6_at_most_one::check(self, &replica);
                 p6_epochs::check(self, no, &replica, alloc, attempt);
                 p4_overcommit::check(self, no, &replica);
-                self.write_data(no, &replica.service, version);
+                self.write_data(no, &replica.service, version, WriteKind::Acknowledged);
             }
-            ProcessStep::Resumed => self.write_data(no, &replica.service, behaviour.version),
+            // The first reply after a pause, or the report of a held exit, acknowledges the fenced writes too.
+            ProcessStep::Resumed => self.write_data(no, &replica.service, behaviour.version, WriteKind::Acknowledged),
             ProcessStep::Ready => {
                 self.truth.ready(self.now, &replica, alloc);
                 self.record_ready(no, &replica);
@@ -425,10 +427,15 @@ impl World {
             ProcessStep::FailsToStart => self.truth.note(self.now, &replica, "a start fails"),
             ProcessStep::End(_) if ran => {
                 let was_stopped = process.is_stopping();
+                let is_held_back = process.runs();
                 // A process writes until its end, unless it is frozen.
-                if !process.is_paused {
-                    self.write_data(no, &replica.service, behaviour.version);
+                if let Some(kind) = write_kind {
+                    self.write_data(no, &replica.service, behaviour.version, kind);
                 }
+                if is_held_back {
+                    return self.truth.note(self.now, &replica, "its exit is held back");
+                }
+
                 let run = self.truth.run(&replica, alloc);
                 if was_stopped {
                     let why = node_view::why_stopped(&self.hosts[no as usize], alloc);
@@ -452,7 +459,7 @@ impl World {
         self.effects(no, 0, effects);
         let Some(event) = event else { return };
         let host = &self.hosts[no as usize];
-        // A driver reports pauses and thaws in their order, and the core believes the last report.
+        // A driver reports the start and the end of a pause in order, and the core believes the last report.
         let must_queue = matches!(event, DriverEvent::Paused { .. }) && !host.backlog.is_empty();
         if must_queue || host.paused_until > self.now {
             // The report waits in the agent's backlog, because the agent's pause may end early.

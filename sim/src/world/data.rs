@@ -19,7 +19,7 @@ use crate::world::clock::Clock;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 use crate::world::store::{Content, Files, Version};
-use crate::world::workload::{Behaviour, Process};
+use crate::world::workload::{Behaviour, Process, WriteKind};
 
 /// The volume that the action `add-volume` gives the services, as their specifications name it.
 pub(crate) const ADDED_VOLUME: &str = "_added";
@@ -62,10 +62,14 @@ pub(crate) struct Task {
 pub(crate) struct FailoverTruth {
     /// True once an operator has asked for failover.
     pub(crate) is_asked: bool,
-    /// True once an operator has promoted, restored or declared data, which may leave writes behind.
+    /// True once an operator has promoted or declared data, which may leave writes behind and a second writer.
     pub(crate) is_overridden: bool,
-    /// The last write to each volume, on any host.
+    /// True once a restore has replaced data, which leaves writes behind.
+    pub(crate) has_restored: bool,
+    /// The last acknowledged write to each volume, on any host.
     pub(crate) latest: BTreeMap<VolumeName, Version>,
+    /// The writes that were made behind a fence.
+    pub(crate) fenced: BTreeSet<Version>,
     /// The hosts that have ever started a process with each volume.
     pub(crate) writers: BTreeMap<VolumeName, BTreeSet<HostNo>>,
     /// The copies that have been put in their place, and not written to yet.
@@ -85,6 +89,13 @@ pub(crate) struct FailoverTruth {
     pub(crate) safe_loss: Option<(HostNo, Nanos)>,
     /// The agents that prepare to stop, each with its boot and whether its host shuts down.
     pub(crate) departing: BTreeMap<HostNo, (u32, bool)>,
+}
+
+impl FailoverTruth {
+    /// True once an order of an operator may have taken writes out of the data in use.
+    pub(crate) const fn may_have_dropped_writes(&self) -> bool {
+        self.is_overridden || self.has_restored
+    }
 }
 
 /// The part of a run that is about data. Only a scenario with an action about data has it filled in.
@@ -191,21 +202,29 @@ impl DataWorld {
     }
 
     /// Adds a write to some data.
-    pub(crate) fn write(&mut self, name: VolumeName, files: &mut Files, writer: u64, now: Nanos) {
+    pub(crate) fn write(&mut self, name: VolumeName, files: &mut Files, writer: u64, kind: WriteKind, now: Nanos) {
         self.parents.push((files.version, now));
         files.version = self.parents.len() - 1;
         self.writers.insert(files.version, writer);
-        self.failover.latest.insert(name, files.version);
+        match kind {
+            WriteKind::Acknowledged => {
+                self.failover.latest.insert(name, files.version);
+            }
+            WriteKind::Fenced => {
+                self.failover.fenced.insert(files.version);
+            }
+        }
     }
 
     pub(crate) fn written_at(&self, version: Version) -> Nanos {
         self.parents[version].1
     }
 
-    /// The time of the first write of `later` that `version` lacks.
-    pub(crate) fn first_write_after(&self, version: Version, later: Version) -> Option<Nanos> {
+    /// The time of the first acknowledged write of `later` that `version` lacks.
+    pub(crate) fn first_acknowledged_after(&self, version: Version, later: Version) -> Option<Nanos> {
         let ancestors = std::iter::successors(Some(later), |write| Some(self.parents[*write].0));
-        ancestors.take_while(|write| !self.includes(version, *write)).last().map(|write| self.written_at(write))
+        let lacking = ancestors.take_while(|write| !self.includes(version, *write));
+        lacking.filter(|write| !self.failover.fenced.contains(write)).last().map(|write| self.written_at(write))
     }
 
     /// True if `version` has all writes of `other`.

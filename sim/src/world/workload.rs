@@ -1,6 +1,9 @@
 //! Simulated processes and the driver that runs them. Processes and their keepers belong to the host and outlive its
 //! agent. A keeper kills or pauses its process when the lease expires by the host's clock.
 //!
+//! Most paused processes are fenced: they run on and write, and nobody outside their group hears of it. The others are
+//! frozen. The driver holds back the exit of a paused process until the core resumes or stops it.
+//!
 //! A process's behaviour is encoded in its command line, so it is part of its revision, as for a real program.
 //! Difference from reality: a start is never half done.
 
@@ -10,6 +13,7 @@ use std::net::Ipv4Addr;
 use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, FetchOutcome, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
 };
+use dunlin_gossip::hash::mix;
 use dunlin_gossip::model::{AllocId, Exec, Protocol, ReplicaKey, Resources, Workload};
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Instant;
@@ -25,6 +29,8 @@ const KILL: core::ops::Range<Nanos> = MS..50 * MS;
 const ATTACH: core::ops::Range<Nanos> = 50 * MS..300 * MS;
 /// How often a driver reports a process's resource usage. Real drivers use the same interval.
 const USAGE_INTERVAL: Nanos = 15 * SECOND;
+/// One in this many processes cannot be fenced, like a container on the host's network. A pause freezes it.
+const FROZEN_ONE_IN: u64 = 4;
 
 /// How a process behaves. All times are in milliseconds. For events that need not happen, zero means never.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -135,6 +141,15 @@ pub(crate) enum Stage {
     Ended(Exit),
 }
 
+/// Who can learn of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WriteKind {
+    /// A client outside the group gets an acknowledgement.
+    Acknowledged,
+    /// The write reaches the disk, but no packet of its process leaves the group.
+    Fenced,
+}
+
 /// A process, which may have exited.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
@@ -155,7 +170,11 @@ pub(crate) struct Process {
     pub(crate) lease: Option<Instant>,
     /// True if the expiry of its lease pauses it.
     can_pause: bool,
+    /// True if a pause fences it, and false if a pause freezes it.
+    pub(crate) can_be_fenced: bool,
     pub(crate) is_paused: bool,
+    /// The exit that was due during a pause. Until the driver reports an exit, the stage stays `Running`.
+    pub(crate) held_exit: Option<Exit>,
     /// When its agent learnt that another node has its lease, by the host's clock.
     pub(crate) lost_at: Option<Instant>,
 }
@@ -166,9 +185,22 @@ impl Process {
         matches!(self.stage, Stage::Running { .. })
     }
 
-    /// True if it runs and is not frozen.
-    pub(crate) const fn can_write(&self) -> bool {
-        self.runs() && !self.is_paused
+    /// True if it runs, and is neither fenced nor frozen.
+    pub(crate) const fn can_acknowledge(&self) -> bool {
+        matches!(self.write_kind(), Some(WriteKind::Acknowledged))
+    }
+
+    /// The kind of the writes that it makes now. None if it does not run, is frozen, or has exited during a pause.
+    pub(crate) const fn write_kind(&self) -> Option<WriteKind> {
+        if !self.runs() || self.held_exit.is_some() {
+            None
+        } else if !self.is_paused {
+            Some(WriteKind::Acknowledged)
+        } else if self.can_be_fenced {
+            Some(WriteKind::Fenced)
+        } else {
+            None
+        }
     }
 
     /// True once its agent has requested a stop.
@@ -194,7 +226,7 @@ pub(crate) enum ProcessStep {
     End(Exit),
     /// Its keeper checks whether its lease has expired.
     Lease,
-    /// Its keeper has thawed it.
+    /// Its keeper has ended its pause.
     Resumed,
     /// Its driver reports its resource usage.
     Use,
@@ -256,7 +288,7 @@ impl Processes {
                 let grace =
                     if process.is_paused { 0 } else { u64::try_from(stop.grace.as_nanos()).unwrap_or(u64::MAX) };
                 let wanted = process.behaviour.stop_ms * MS;
-                let exit = if wanted <= grace { Exit::Signal(15) } else { Exit::Signal(9) };
+                let exit = if wanted <= grace && !process.is_paused { Exit::Signal(15) } else { Exit::Signal(9) };
                 vec![Effect::Step { after: wanted.min(grace) + MS, alloc, attempt, step: ProcessStep::End(exit) }]
             }
             DriverCommand::Probe { alloc, token, trial } => {
@@ -388,7 +420,10 @@ impl Processes {
             stopping: false,
             lease,
             can_pause: !spec.keeps_lease,
+            // A hash draws no random number, so the choice does not change the rest of a run.
+            can_be_fenced: !mix(alloc.0, attempt.into()).is_multiple_of(FROZEN_ONE_IN),
             is_paused: false,
+            held_exit: None,
             lost_at: None,
         };
         self.all.insert(alloc, process);
@@ -427,7 +462,8 @@ impl Processes {
                 Some((None, vec![effect]))
             }
             (ProcessStep::Resumed, _) => {
-                Some((Some(DriverEvent::Paused { alloc, attempt, is_paused: false }), Vec::new()))
+                let end = process.held_exit.map(|exit| step_later(0, ProcessStep::End(exit)));
+                Some((Some(DriverEvent::Paused { alloc, attempt, is_paused: false }), Vec::from_iter(end)))
             }
             (ProcessStep::Ready, _) => process.runs().then(|| (None, Vec::new())),
             (ProcessStep::Use, _) => process.runs().then(|| {
@@ -464,6 +500,11 @@ impl Processes {
                     later.push(step_later(USAGE_INTERVAL, ProcessStep::Use));
                 }
                 Some((Some(DriverEvent::Started { alloc, attempt, instance: None }), later))
+            }
+            // A takeover may yet set the writes of this run aside, and the run must not count as a success then.
+            (ProcessStep::End(exit @ Exit::Code(_)), Stage::Running { .. }) if process.is_paused => {
+                process.held_exit.get_or_insert(exit);
+                Some((None, Vec::new()))
             }
             (ProcessStep::End(exit), Stage::Starting | Stage::Running { .. }) => {
                 process.stage = Stage::Ended(exit);

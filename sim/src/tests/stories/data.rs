@@ -314,8 +314,8 @@ stories! {
             .settle("160s", [0, 1, 2, 3])
     }
 
-    /// The reports of the pause wait for the agent. If that of the thaw overtook them, the home would arm the group
-    /// without a guard.
+    /// The reports of the pause wait for the agent. If the report of its end overtook them, the home would arm the
+    /// group without a guard.
     home_whose_agent_hangs_during_a_pause_has_a_guard_afterwards {
         Story::cluster(3).seed(4).start(Start::Running).service(DB)
             .at("1s").order(Order::Data(DataOrder::NameStandby), [0])

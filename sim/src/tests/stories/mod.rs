@@ -33,6 +33,7 @@ mod crons;
 mod data;
 mod disks;
 mod drains;
+mod fences;
 mod jobs;
 mod majority;
 mod membership;

@@ -68,7 +68,7 @@ fn bring_home_back(lost: Story, upgraded: &[HostNo]) -> Result<(), String> {
     require(newest_write(&world) <= before, "the former home writes nothing")?;
     let new_home = world.hosts[1].id;
     require(node(&world, 0).view().volumes().values().all(|home| home.node == new_home), "it knows the new home")?;
-    require(world.hosts[1].processes.all.values().any(|process| process.can_write()), "the new home writes")?;
+    require(world.hosts[1].processes.all.values().any(|process| process.can_acknowledge()), "the new home writes")?;
 
     let old: Vec<HostNo> = (0..3).filter(|no| !upgraded.contains(no)).collect();
     restart_with(story, HostFault::InstallNewRelease, &old).settle("100s", [])
@@ -137,6 +137,6 @@ stories! {
         let story = story.at("16s").order(Order::Data(DataOrder::NameStandby), [1]);
 
         let world = story.at("200s").crash(Crash::Hosts, [0]).at("230s").run_so_far();
-        require(world.hosts[1].processes.all.values().any(|process| process.can_write()), "the standby takes over")
+        require(world.hosts[1].processes.all.values().any(|it| it.can_acknowledge()), "the standby takes over")
     }}
 }

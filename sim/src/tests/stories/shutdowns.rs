@@ -22,7 +22,7 @@ fn start_armed_with(seed: u64, db: &str) -> Story {
 }
 
 fn can_home_write(world: &World) -> bool {
-    world.hosts[0].processes.all.values().any(|process| process.can_write())
+    world.hosts[0].processes.all.values().any(|process| process.can_acknowledge())
 }
 
 #[test]
