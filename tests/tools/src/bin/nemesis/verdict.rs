@@ -42,7 +42,7 @@ pub(crate) enum Check {
     Version,
     /// The problems name no fault that does not exist.
     FalseAlarm,
-    /// No container writes to data once its successor has.
+    /// No container acknowledges a write to a client outside its group once its successor has.
     OneWriter,
     /// Each acknowledged row that a takeover or a restore has taken out of the data is in a listed point.
     Points,

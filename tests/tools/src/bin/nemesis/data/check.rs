@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dunlin_tests::hosts::Container;
 use dunlin_tests::site::Machine;
@@ -30,12 +29,12 @@ impl DataNemesis {
     }
 
     fn observe(&mut self, read_points: &mut BTreeSet<String>) -> Vec<Finding> {
-        let mut findings = Vec::from_iter(self.ledger.read(&self.read_log()));
+        let mut findings = Vec::from_iter(self.ledger.read(&self.clients.log()));
         if let Err(why) = self.find_roles().and_then(|roles| self.check_risks(roles.desk)) {
             findings.push(Check::Armed.fail(why));
         }
-        if !self.wait_for_row(Duration::from_secs(2)) {
-            findings.push(Check::Runs.fail("the writer adds no row".to_owned()));
+        if !self.clients.wait_for_rows(Duration::from_secs(2)) {
+            findings.push(Check::Runs.fail("the laptop or the client on the home gets no reply".to_owned()));
         }
 
         let containers: Vec<Container> = self.site.hosts.iter().flat_map(Machine::list_containers).collect();
@@ -115,19 +114,5 @@ impl DataNemesis {
     pub(super) fn check_risks(&self, host: usize) -> Result<(), String> {
         let risks = self.site.hosts[host].query("whatif/risks")?;
         if risks.as_array().is_some_and(Vec::is_empty) { Ok(()) } else { Err(risks.to_string()) }
-    }
-
-    fn read_log(&self) -> String {
-        fs::read_to_string(self.site.shared_folder().join("acknowledged")).unwrap_or_default()
-    }
-
-    /// True if the writer acknowledges another row in time.
-    pub(super) fn wait_for_row(&self, time: Duration) -> bool {
-        let deadline = Instant::now() + time;
-        let length = self.read_log().len();
-        while self.read_log().len() == length && Instant::now() < deadline {
-            sleep(Duration::from_millis(100));
-        }
-        self.read_log().len() > length
     }
 }

@@ -1,6 +1,7 @@
 //! The nemesis with data: faults and an operator's commands hit a stack with failover, on hosts with systemd.
 
 mod check;
+mod clients;
 mod ledger;
 mod round;
 
@@ -9,6 +10,7 @@ use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use clients::Clients;
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::s3;
@@ -38,6 +40,7 @@ struct Roles {
 
 pub(crate) struct DataNemesis {
     site: Site,
+    clients: Clients,
     ledger: Ledger,
     has_extra_mount: bool,
     /// The mounts whose data may have lost rows to a point since their last check.
@@ -67,10 +70,14 @@ impl Nemesis for DataNemesis {
         let site = Site::with_init(HOSTS as u8, Init::Systemd);
         site.form_cluster();
         s3::start(&site);
+        // Without a floating address, `whatif` calls the writer's published port a risk.
+        site.hosts[0].sh("dunlin address add 10.79.0.50");
         site.hosts[0].deploy("shop", COMPOSE);
+        let clients = Clients::start(&site);
         site.hosts[0].sh(&format!("{} dunlin volume protect failover; dunlin backup add $BUCKET", s3::ENVIRONMENT));
         Self {
             site,
+            clients,
             ledger: Ledger::default(),
             has_extra_mount: true,
             may_lack_rows: BTreeSet::new(),
@@ -132,6 +139,11 @@ impl DataNemesis {
         }
     }
 
+    fn boot(&mut self, host: usize) {
+        self.site.boot(host);
+        self.clients.start_local(&self.site.hosts[host]);
+    }
+
     fn start_script(&self, host: usize, script: &str) -> Child {
         report(&format!("  on h{}: {script}", host + 1));
         let mut command = self.site.hosts[host].command("/root/shop", "timeout");
@@ -187,7 +199,7 @@ impl DataNemesis {
             Command::ChangeMounts | Command::Down => self.run_script(desk, self.choose_deploy_script()),
             Command::Drain => self.run_script(desk, &format!("dunlin node undrain h{}", home + 1)),
             Command::Promote => {
-                self.site.boot(home);
+                self.boot(home);
                 self.run_script(desk, "dunlin volume protect failover")
             }
             Command::Uninstall => {
@@ -216,9 +228,9 @@ impl DataNemesis {
             Fault::Blackout => (0..HOSTS).for_each(|host| self.site.cut_power(host)),
         }
         self.takeovers += usize::from(fault != Fault::Blackout);
-        // A home that is cut off writes on until its lease of 10 s has ended.
+        // A home that is cut off may acknowledge writes until its lease of 10 s has ended.
         sleep(Duration::from_secs(15));
-        let has_failed = may_survive && risks.is_ok() && !self.wait_for_row(TIMEOUT);
+        let has_failed = may_survive && risks.is_ok() && !self.clients.wait_for_rows(TIMEOUT);
 
         report("  repair");
         for host in 0..HOSTS {
@@ -226,12 +238,12 @@ impl DataNemesis {
                 self.site.set_link(host, true);
                 self.site.hosts[host].start_agent();
             } else {
-                self.site.boot(host);
+                self.boot(host);
             }
         }
         self.site.wait_for_engines();
 
-        if has_failed { Err(Check::Survival.fail("no row was written during the fault".to_owned())) } else { Ok(()) }
+        if has_failed { Err(Check::Survival.fail("a client got no reply during the fault".to_owned())) } else { Ok(()) }
     }
 }
 
