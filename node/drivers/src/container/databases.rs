@@ -36,6 +36,8 @@ use crate::paths::read_head;
 const EXTENSIONS: [&str; 7] = ["database", "db", "db3", "s3db", "sl3", "sqlite", "sqlite3"];
 /// The smallest page of SQLite.
 const MIN_PAGE: u64 = 512;
+/// A smallest page of random bytes has 221 different values on average, and all but never fewer than this.
+const MIN_RANDOM_VALUES: usize = 192;
 /// The most characters of a file's name that appear in the name of its journal's volume.
 const MAX_STEM: usize = 24;
 
@@ -43,9 +45,9 @@ const MAX_STEM: usize = 24;
 pub(crate) fn is_database(file: &Path) -> bool {
     let (Ok(metadata), Ok(head)) = (file.metadata(), read_head(file)) else { return false };
     // An encrypted database has no header. It consists of whole pages of random bytes, of which one in 256 is zero.
-    // Other databases and disk images begin with far more zeros.
-    let is_text = head.iter().all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace());
-    let is_random = !is_text && head.iter().filter(|byte| **byte == 0).count() < head.len() / 16;
+    // Other databases and disk images begin with far more zeros, and text uses fewer values.
+    let has_most_values = head.iter().collect::<BTreeSet<_>>().len() >= MIN_RANDOM_VALUES;
+    let is_random = has_most_values && head.iter().filter(|byte| **byte == 0).count() < head.len() / 16;
     head.starts_with(SQLITE) || (metadata.len().is_multiple_of(MIN_PAGE) && is_random)
 }
 
@@ -245,6 +247,7 @@ mod tests {
     fn only_files_that_may_be_databases_get_a_link() {
         let folder = tempfile::tempdir().unwrap();
         let encrypted: Vec<u8> = (0..=255).cycle().take(4_096).collect();
+        let coloured_log = b"\x1b[32mready\x1b[0m \n".repeat(256);
         for (target, content, is_database) in [
             ("/app/rows", SQLITE, true),
             ("/app/app.DB", &[], true),
@@ -255,6 +258,7 @@ mod tests {
             ("/app/logo.png", &encrypted[1..], false),
             ("/app/notes.db", &[b'a'; 512], false),
             ("/app/disk.img", &[0; 512], false),
+            ("/app/app.log", &coloured_log, false),
         ] {
             let file = folder.path().join("file");
             std::fs::write(&file, content).unwrap();

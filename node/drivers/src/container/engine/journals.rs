@@ -278,6 +278,10 @@ impl Engine {
         let replica = label(container, &format!("{LABEL}replica")).and_then(|it| ReplicaKey::parse_on(self.node, it));
         let (Some(replica), Some(id), Some(mounts)) = (replica, &container.id, &container.mounts) else { return };
         let recorded = async {
+            // Version 0.5.0 has recorded such files too. They would count as stranded, and cause a restart.
+            for file in self.extract_unwritable(id, &mut self.list_mounted_files(id).await?).await {
+                self.on_records(&file, MountedFile::forget).await?;
+            }
             for file in self.find_files(&replica, id, mounts).await? {
                 if !self.on_records(&file, MountedFile::is_recorded).await? {
                     self.on_records(&file, MountedFile::record).await?;
@@ -306,17 +310,20 @@ impl Engine {
             Ok(found.flatten().collect())
         };
         let mut files: Vec<MountedFile> = blocking(find).await?;
-        if files.is_empty() {
-            return Ok(files);
-        }
+        self.extract_unwritable(id, &mut files).await;
+        Ok(files)
+    }
 
-        // A read-only container has no journal in its own files, and neither has a tmpfs. In doubt, a file counts.
-        let Ok(docker) = self.client() else { return Ok(files) };
+    /// Takes out the files beside which a container keeps no journal, because it is read-only or has a tmpfs there. If
+    /// the engine does not answer, all files stay.
+    async fn extract_unwritable(&self, id: &str, files: &mut Vec<MountedFile>) -> Vec<MountedFile> {
+        let (false, Ok(docker)) = (files.is_empty(), self.client()) else { return Vec::new() };
         let host = call(self.inspect(&docker, id)).await.ok().and_then(|found| found.host_config).unwrap_or_default();
         let in_memory: Vec<String> = host.tmpfs.unwrap_or_default().keys().map(|folder| normalize(folder)).collect();
         let is_read_only = host.readonly_rootfs == Some(true);
-        files.retain(|file| !is_read_only && !in_memory.iter().any(|folder| is_within(&file.target, folder)));
-        Ok(files)
+        let is_unwritable =
+            |file: &mut MountedFile| is_read_only || in_memory.iter().any(|folder| is_within(&file.target, folder));
+        files.extract_if(.., is_unwritable).collect()
     }
 }
 
