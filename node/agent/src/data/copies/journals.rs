@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::view::journals::{JOURNAL_ENDINGS, is_journal_of, tag_journal};
@@ -13,6 +14,9 @@ use dunlin_gossip::model::VolumeName;
 use super::Copier;
 use super::history::PointSource;
 use crate::run::Agent;
+
+/// SQLite writes to a database soon after it has written to its WAL. A later write has probably not used that WAL.
+const MAX_CHECKPOINT_TIME: Duration = Duration::from_secs(60);
 
 impl Copier {
     /// Selects the databases whose journals lie in a container or an archive, and so get no copy.
@@ -56,10 +60,15 @@ impl Copier {
             // The volume outlasts a change from a mount of the file to one of its folder. Its journal is then outdated.
             let is_in_use = move |agent: &mut Agent| {
                 let view = agent.node.view();
-                !view.volumes().contains_key(&journal) || !view.list_lone_paths(&original).is_empty()
+                view.volumes().contains_key(&journal).then(|| !view.list_lone_paths(&original).is_empty())
             };
-            let is_current = is_database || self.ask(is_in_use).await?;
-            on_thread(move || move_journal(&folder, &path, is_current)).await?.map_err(describe)?;
+            let is_current = if is_database { Some(true) } else { self.ask(is_in_use).await? };
+            let restore = move || {
+                // A cluster that does not know the volume has only the times of the files.
+                let is_current = is_current.map_or_else(|| has_recent_wal(&folder, &path), Ok)?;
+                move_journal(&folder, &path, is_current)
+            };
+            on_thread(restore).await?.map_err(describe)?;
         }
         Ok(())
     }
@@ -109,6 +118,20 @@ fn find_journal_beside(database: &Path) -> Option<PathBuf> {
     JOURNAL_ENDINGS.iter().map(|ending| append(database, ending)).find(|path| path.symlink_metadata().is_ok())
 }
 
+/// False if a restored folder has a WAL that is much older than the last write to its database.
+fn has_recent_wal(folder: &Path, database: &Path) -> io::Result<bool> {
+    let written_at = database.metadata()?.modified()?;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let file = entry.metadata()?;
+        let is_wal = entry.file_name().as_encoded_bytes().ends_with(b"-wal") && file.len() > 0;
+        if is_wal && file.modified()? + MAX_CHECKPOINT_TIME < written_at {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Moves the journal in a restored folder beside its database, and removes that folder. A journal stays in the folder
 /// unless it `is_current`, and the database has no other one.
 fn move_journal(folder: &Path, database: &Path, is_current: bool) -> io::Result<()> {
@@ -132,6 +155,19 @@ fn move_journal(folder: &Path, database: &Path, is_current: bool) -> io::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wal_that_is_much_older_than_its_database_is_not_recent() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let database = folder.path().join("app.db");
+        fs::write(&database, "pages").expect("a file");
+        fs::write(folder.path().join("app.db-wal"), "rows").expect("a file");
+        assert!(has_recent_wal(folder.path(), &database).expect("the times"));
+
+        let later = std::time::SystemTime::now() + 2 * MAX_CHECKPOINT_TIME;
+        fs::File::open(&database).and_then(|file| file.set_modified(later)).expect("a new time");
+        assert!(!has_recent_wal(folder.path(), &database).expect("the times"));
+    }
 
     #[test]
     fn journal_that_may_not_fit_its_database_stays_in_its_folder() {
