@@ -253,6 +253,7 @@ impl Feed {
             OfferError::Failed(failure) => FeedOutcome::Failed(failure),
         })?;
         offer.may_exclude = true;
+        let mut journals = JournalWatch::new(&self.copier, transfer, last_cut.clone());
         let (link, copy_age) =
             self.copier.offer(&self.standby, &offer, transfer).await.map_err(|refusal| match refusal {
                 Refusal::Unfit(name, why) => FeedOutcome::Excluded(name, why),
@@ -288,7 +289,6 @@ impl Feed {
         });
         let forward = async {
             let mut is_marked = false;
-            let mut journals = JournalWatch::new(&self.copier, transfer);
             while let Some(outcome) = arriving.recv().await {
                 if matches!(outcome, FeedOutcome::Cut(_)) && !std::mem::replace(&mut is_marked, true) {
                     drivers.record_marks(&offer).await;

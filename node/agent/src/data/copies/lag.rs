@@ -1,6 +1,7 @@
 //! Measures at a group's home how far its copy is behind.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::id::NodeId;
@@ -15,13 +16,20 @@ pub(super) struct LastCut {
     standby: NodeId,
     roots: MovedData,
     moment: Arc<Mutex<Option<Instant>>>,
+    /// True while a journal lies where no cut reaches it. The copy then has no known age.
+    lacks_journal: Arc<AtomicBool>,
 }
 
 impl LastCut {
     /// Continues the record of an earlier feed, if that sent the same data to the same node.
     pub(super) fn resume(earlier: Option<&Self>, standby: NodeId, roots: &MovedData) -> Self {
         let same = earlier.filter(|earlier| earlier.standby == standby && earlier.roots == *roots);
-        same.cloned().unwrap_or_else(|| Self { standby, roots: roots.clone(), moment: Arc::default() })
+        same.cloned().unwrap_or_else(|| Self {
+            standby,
+            roots: roots.clone(),
+            moment: Arc::default(),
+            lacks_journal: Arc::default(),
+        })
     }
 
     pub(super) fn record(&self, moment: Instant) {
@@ -33,7 +41,14 @@ impl LastCut {
         *self.moment.lock() >= Some(moment)
     }
 
+    pub(super) fn set_lacks_journal(&self, lacks_journal: bool) {
+        self.lacks_journal.store(lacks_journal, Ordering::Relaxed);
+    }
+
     fn age(&self) -> Option<Duration> {
+        if self.lacks_journal.load(Ordering::Relaxed) {
+            return None;
+        }
         self.moment.lock().map(|moment| moment.elapsed())
     }
 }

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use dunlin_core::contract::{Ack, FeedOutcome, Request, Transfer};
+use dunlin_core::contract::{Ack, FeedOutcome, Reply, Request, Transfer};
 use dunlin_core::data::standby::MAX_LAG;
-use dunlin_gossip::model::{ServiceKey, VolumeName};
+use dunlin_gossip::model::{Requester, ServiceKey, VolumeName};
 
 use super::Copier;
+use super::lag::LastCut;
 use crate::run::Agent;
 use crate::upgrade::trial::is_on_trial;
 
@@ -26,20 +27,22 @@ pub(super) struct JournalWatch {
     copier: Copier,
     /// The folders and files that the feed copies.
     roots: Vec<VolumeName>,
+    last_cut: LastCut,
     /// Since when each cut has lacked a journal.
     stranded_since: Option<Instant>,
 }
 
 impl JournalWatch {
-    pub(super) fn new(copier: &Copier, transfer: &Transfer) -> Self {
+    pub(super) fn new(copier: &Copier, transfer: &Transfer, last_cut: LastCut) -> Self {
         let roots = transfer.roots.keys().filter(|root| root.is_folder()).cloned().collect();
-        Self { copier: copier.clone(), roots, stranded_since: None }
+        Self { copier: copier.clone(), roots, last_cut, stranded_since: None }
     }
 
     /// Returns the reports that the core gets in place of an outcome. A cut that lacks a journal counts as too old.
     pub(super) async fn review(&mut self, outcome: FeedOutcome) -> Vec<FeedOutcome> {
         let FeedOutcome::Cut(age) = outcome else { return vec![outcome] };
         let stranded = self.find_stranded().await;
+        self.last_cut.set_lacks_journal(!stranded.is_empty());
         let Some((path, services)) = stranded.first_key_value() else {
             self.stranded_since = None;
             return vec![outcome];
@@ -96,21 +99,24 @@ impl Agent {
             return;
         }
 
-        let mut services = BTreeSet::new();
+        let mut due = BTreeSet::new();
         for (path, users) in databases {
-            for service in users {
-                if self.node.view().may_restart_for_journal(&service)
-                    && self.transfers.restarted.insert((service.clone(), path.clone()))
-                {
-                    tracing::info!(%service, path, "restarts a service, so that its SQLite journal gets a copy");
-                    services.insert(service);
-                }
-            }
+            let allowed = users.into_iter().filter(|service| self.node.view().may_restart_for_journal(service));
+            due.extend(
+                allowed.map(|service| (service, path.clone())).filter(|it| !self.transfers.restarted.contains(it)),
+            );
         }
-        if !services.is_empty() {
-            // Nobody waits for the reply, so the timeout has no effect.
-            let request = Request::Restart { services, recreates: false, ack: Ack::Nodes(1), timeout: Duration::ZERO };
-            self.request_unattended(request);
+        if due.is_empty() {
+            return;
+        }
+
+        // Nobody waits for the acknowledgement, so the timeout has no effect.
+        let services = due.iter().map(|(service, _)| service.clone()).collect();
+        let request = Request::Restart { services, recreates: false, ack: Ack::Nodes(1), timeout: Duration::ZERO };
+        // A refusal comes at once, as during a first wave. The next report of a cut then tries again.
+        if !matches!(self.submit(Requester::default(), request).try_recv(), Ok(Reply::Rejected(_))) {
+            tracing::info!(?due, "restarts services, so that their SQLite journals get a copy");
+            self.transfers.restarted.extend(due);
         }
     }
 }
