@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use dunlin_core::view::service_key;
-use dunlin_data::old_copy::{find_kept, find_last_change};
+use dunlin_data::old_copy::{find_kept, find_last_change, has_closed_entries};
 use dunlin_drivers::removal::{list_engine_data, remove_volume};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Fate, Home, MountSource, OldData, Service, VolumeName};
@@ -51,7 +51,8 @@ impl Inventory {
             homes.entry(name.clone()).or_default().push((home.as_ref().map(|home| home.since), record.hlc()));
             if let Some(home) = home {
                 unique.extend((home.node == me).then(|| name.0.clone()));
-                let is_here = !name.is_folder() || find_kept(Path::new(&name.0)).is_some();
+                let place = Path::new(&name.0);
+                let is_here = !name.is_folder() || find_kept(place).is_some() || has_closed_entries(place);
                 inventory.names.extend(is_here.then_some(name.0));
             }
         }

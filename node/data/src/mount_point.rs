@@ -3,13 +3,14 @@
 //! No rename can replace such a place, and none crosses into it. So the staging folder lies inside, and the copy's
 //! entries are renamed one by one. The seal keeps containers away until all are there.
 
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
-use crate::old_copy::NOTE;
+use crate::old_copy::{NOTE, is_dead_end, locate_entries, reopen_entries};
 use crate::root::{choose_mark_name, read_mark, write_mark};
 use crate::staging::{CopyId, DATA, are_on_different_mounts};
 use crate::tree::Entry;
@@ -23,12 +24,17 @@ pub fn is_mount_point(place: &Path) -> bool {
     place.is_dir() && place.parent().is_some_and(|parent| are_on_different_mounts(parent, place))
 }
 
-/// True if a mount point has no more than a new file system, a note and staging folders. False in any doubt.
+/// True if a mount point has no more than a new file system, a note, staging folders and the links of a deleted old
+/// copy. False in any doubt.
 #[must_use]
 pub fn is_unused(place: &Path) -> bool {
     let is_empty = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
     let Ok(names) = Entry::open_root(place).and_then(|place| place.list()) else { return false };
-    names.iter().all(|name| name == NOTE || (name == "lost+found" && is_empty(&place.join(name))))
+    let is_no_data = |name: &OsString| {
+        name == NOTE || is_dead_end(&place.join(name)) || (name == "lost+found" && is_empty(&place.join(name)))
+    };
+    let entries = locate_entries(place);
+    names.iter().all(is_no_data) && (is_empty(&entries) || entries.try_exists().is_ok_and(|exists| !exists))
 }
 
 /// Moves the entries of a mount point into its subfolder `aside`, and those of a copy into their place. Returns true if
@@ -41,6 +47,7 @@ pub fn install(staging: &Path, id: CopyId, place: &Path, aside: &Path) -> Result
     let installing = staging.join(INSTALLING);
     if is_copy(&staging.join(DATA)) {
         tracing::info!(?place, ?aside, "frees a mount point for its copy");
+        reopen_entries(place)?;
         move_entries(place, aside)?;
         fs::rename(staging.join(DATA), &installing).and_then(|()| File::open(staging)?.sync_all()).at(staging)?;
     } else if !is_copy(&installing) {

@@ -1,10 +1,11 @@
 //! A user's folder or file whose data has moved to another host. It stays on its host, with a note that says so.
 //!
-//! It leaves its place for a [`Link`], unless it is a mount point or has files of a project. The functions here take
-//! the place in both cases.
+//! It leaves its place for a [`Link`], unless it has files of a project. In a mount point, each entry does so instead.
+//! The functions here take the place in all cases.
 //!
 //! Only the data that returns replaces it, and only if the history has had it and nobody has changed it since.
 
+mod entries;
 mod link;
 mod project;
 
@@ -17,6 +18,8 @@ use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::model::{ChangedFiles, GroupId};
 use rustix::fs::XattrFlags;
 
+pub use self::entries::{has_closed_entries, locate_entries, reopen as reopen_entries};
+pub(crate) use self::link::is_dead_end;
 pub use self::link::{Link, find_kept, reopen, resolve};
 use crate::error::{AtPath as _, CopyError};
 use crate::find_mark;
@@ -64,7 +67,11 @@ fn find_own_note(place: &Path) -> Option<(PathBuf, SystemTime)> {
 pub fn find_note(place: &Path) -> Option<PathBuf> {
     match fs::canonicalize(place) {
         Ok(place) => place.ancestors().map(locate_note).find(|note| note.is_file()),
-        Err(_) => Link::find(place).map(|link| locate_note_beside(&link.place)),
+        Err(_) => {
+            let link = Link::find(place)?;
+            let of_mount = link.place.parent().filter(|folder| locate_entries(folder).exists());
+            Some(of_mount.map_or_else(|| locate_note_beside(&link.place), |folder| folder.join(NOTE)))
+        }
     }
 }
 
@@ -107,6 +114,23 @@ pub fn retire(
     write_note(place, &describe(kept.as_deref()))?;
     let note = locate_note(place);
     old_since.map_or(Ok(()), |at| File::open(&note).and_then(|note| note.set_modified(at))).at(&note)
+}
+
+/// Replaces the entries of an old copy with links, if that is a mount point and no project. Nothing may read the folder
+/// as data until [`reopen_entries`].
+pub fn close_entries(place: &Path) {
+    let close = || {
+        let Some((note, noted_at)) = find_own_note(place).filter(|_| is_mount_point(place)) else { return Ok(()) };
+        // A note of version 0.5.0 would not tell its reader where the entries are.
+        let is_described = fs::read_to_string(&note).at(&note)?.contains(entries::FOLDER);
+        if !is_described || project::has_project(place).at(place)? || !project::hide_from_git(place).at(place)? {
+            return Ok(());
+        }
+        entries::close(place, noted_at)
+    };
+    if let Err(error) = close() {
+        tracing::warn!(?place, %error, "an old copy stays in its place, and is watched");
+    }
 }
 
 /// Gives a link a new note in one step, because the time of a note tells which writes are later.
@@ -172,15 +196,40 @@ pub fn remove_note(place: &Path) -> Result<(), CopyError> {
     Ok(())
 }
 
-/// Visits the entries of a place, wherever they lie, except for its note. `visit` also gets the time of their last
-/// change. The mark of a folder and the rename of a root do not count.
-fn walk_changes(place: &Path, mut visit: impl FnMut(&Path, &Entry, SystemTime)) -> Result<(), CopyError> {
+/// Visits the entries of a place, wherever they lie, except for its note and the links in a mount point. `visit` also
+/// learns whether the agent has renamed the entry.
+fn walk_old_copy(
+    place: &Path,
+    mut visit: impl FnMut(&Path, &Entry, bool) -> Result<(), CopyError>,
+) -> Result<(), CopyError> {
     let kept = find_kept(place);
     let root = kept.as_deref().unwrap_or(place);
+    let private = locate_entries(place);
+    let has_entries = private.is_dir();
     walk(&Entry::open_root(root).at(root)?, root, |path, entry| {
-        if path.as_os_str().is_empty() && (entry.metadata.is_dir() || kept.is_some()) {
-            visit(path, entry, changed_at(entry).min(entry.metadata.modified().at(root)?));
-        } else if path != NOTE {
+        if path == NOTE || (has_entries && entry.metadata.is_symlink() && is_dead_end(&root.join(path))) {
+            return Ok(());
+        }
+        visit(path, entry, path.as_os_str().is_empty() && kept.is_some())
+    })?;
+    if !has_entries {
+        return Ok(());
+    }
+
+    let name = Path::new(private.file_name().unwrap_or_default());
+    walk(&Entry::open_root(&private).at(&private)?, &private, |path, entry| match path.iter().count() {
+        0 => Ok(()),
+        depth => visit(&name.join(path), entry, depth == 1),
+    })
+}
+
+/// Visits the entries of an old copy, each with the time of its last change. The mark of a folder and the agent's
+/// renames do not count.
+fn walk_changes(place: &Path, mut visit: impl FnMut(&Path, &Entry, SystemTime)) -> Result<(), CopyError> {
+    walk_old_copy(place, |path, entry, is_renamed| {
+        if is_renamed || (path.as_os_str().is_empty() && entry.metadata.is_dir()) {
+            visit(path, entry, changed_at(entry).min(entry.metadata.modified().at(place)?));
+        } else {
             visit(path, entry, changed_at(entry));
         }
         Ok(())
@@ -213,7 +262,8 @@ pub fn find_writes(place: &Path) -> Option<(PathBuf, ChangedFiles)> {
             return;
         }
         let is_hidden = path.as_os_str().as_encoded_bytes().starts_with(b".");
-        if kept.is_some() || !(is_hidden || project::is_compose_file(path, entry)) {
+        let is_closed = kept.is_some() || place.join(path).starts_with(locate_entries(place));
+        if is_closed || !(is_hidden || project::is_compose_file(path, entry)) {
             writes.add(root.join(path).to_string_lossy().trim_end_matches('/'));
         }
     });
@@ -227,14 +277,11 @@ pub fn find_writes(place: &Path) -> Option<(PathBuf, ChangedFiles)> {
 fn fingerprint(place: &Path, group: GroupId) -> Result<[u8; 32], CopyError> {
     let mut digest = blake3::Hasher::new();
     digest.update(&group.0.to_be_bytes());
-    let root = find_kept(place).unwrap_or_else(|| place.to_owned());
-    walk(&Entry::open_root(&root).at(&root)?, &root, |path, entry| {
-        if path != NOTE {
-            digest.update(path.as_os_str().as_encoded_bytes()).update(&[0]);
-            // Probes for renames change the times of folders.
-            let changed = if entry.metadata.is_dir() { UNIX_EPOCH } else { changed_at(entry) };
-            digest.update(&changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_be_bytes());
-        }
+    walk_old_copy(place, |path, entry, _| {
+        digest.update(path.as_os_str().as_encoded_bytes()).update(&[0]);
+        // Probes for renames change the times of folders.
+        let changed = if entry.metadata.is_dir() { UNIX_EPOCH } else { changed_at(entry) };
+        digest.update(&changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_be_bytes());
         Ok(())
     })?;
     Ok(digest.finalize().into())

@@ -52,7 +52,7 @@ pub use container::moves::RenamedData;
 pub use container::network::{AppliedMap, EngineObstacle, NameTag};
 pub use container::network::{NetworkLink, remove_docker_networks};
 pub use container::offers::{Offer, OfferError, judge_copy_error, on_thread};
-pub use container::old_data::MovedFolder;
+pub use container::old_data::{MovedFolder, OldCopyStage};
 use container::task::ContainerTask;
 use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec, StoppedContainer,

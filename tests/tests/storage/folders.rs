@@ -113,6 +113,7 @@ fn data_returns_to_its_mount_point_and_replaces_the_old_copy_there() {
     first.sh("dunlin volume move /disk h2");
     inside(second, "shop/db", "echo two >>/data/rows; rm /data/deleted; chown 70 /data; chmod 700 /data");
     assert_eq!(wait_for_writes(second, "/disk"), "h1");
+    first.sh("! cat /disk/rows");
     first.sh("dunlin volume move /disk h1");
 
     assert_eq!(first.sh("ls -A /disk; cat /disk/rows; stat -c '%u %a %m' /disk"), "rows\none\ntwo\n70 700 /disk");

@@ -12,7 +12,7 @@ use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::hash::hash64;
 use rustix::fs::{CWD, RenameFlags};
 
-use super::{NOTE, locate_note_beside};
+use super::{NOTE, entries, locate_note_beside};
 use crate::error::{AtPath as _, CopyError};
 use crate::staging::{STAGING_PREFIX, Staging, choose_staging_parent};
 
@@ -111,22 +111,37 @@ pub(super) fn close(place: &Path, own: &Path) -> Result<(), CopyError> {
     let folder = Staging::open(&path)?;
 
     let kept = path.join(if place.is_dir() { FOLDER } else { FILE });
-    let text: PathBuf = Path::new(DEAD_END).iter().chain(kept.iter().skip(1)).collect();
     tracing::info!(from = ?place, to = ?kept, "renames an old copy, so that no program goes on using it");
-    let swapped = match symlink(&text, &kept).and_then(|()| swap(place, &kept)) {
-        Err(error) if lacks_exchange(&error) => {
-            fs::remove_file(&kept).and_then(|()| close_in_steps(place, &kept, &text))
-        }
-        swapped => swapped,
-    };
+    let swapped = replace_with_link(place, &kept);
     if swapped.is_err() {
-        if kept.is_symlink() {
-            fs::remove_file(&kept).at(&kept)?;
-        }
         let _has_data = fs::remove_dir(&path);
     }
     swapped.at(place)?;
     folder.entry().open_for_reading().and_then(|folder| folder.sync_all()).and_then(|()| sync_parent(place)).at(place)
+}
+
+/// Renames a folder or file to the free path `kept`, and leaves a link that names this path.
+pub(super) fn replace_with_link(place: &Path, kept: &Path) -> io::Result<()> {
+    let text: PathBuf = Path::new(DEAD_END).iter().chain(kept.iter().skip(1)).collect();
+    symlink(&text, kept)?;
+    let Err(error) = swap(place, kept) else { return Ok(()) };
+    if is_dead_end(kept) {
+        fs::remove_file(kept)?;
+    }
+    if lacks_exchange(&error) { close_in_steps(place, kept, &text) } else { Err(error) }
+}
+
+/// Renames a folder or file from `kept` to the place of its link.
+pub(super) fn replace_link(kept: &Path, place: &Path) -> io::Result<()> {
+    match swap(kept, place) {
+        Err(error) if lacks_exchange(&error) => reopen_in_steps(kept, place),
+        swapped => swapped.and_then(|()| fs::remove_file(kept)),
+    }
+}
+
+/// True if a path is itself a link that has replaced an old copy.
+pub(crate) fn is_dead_end(path: &Path) -> bool {
+    fs::read_link(path).is_ok_and(|text| text.starts_with(DEAD_END))
 }
 
 /// Puts the old copy at or around a path back in its place, with its note. If it has been deleted, only its link and
@@ -135,8 +150,8 @@ pub(super) fn close(place: &Path, own: &Path) -> Result<(), CopyError> {
 /// # Errors
 /// It cannot be renamed.
 pub fn reopen(path: &Path) -> Result<(), CopyError> {
-    let Some(link) = Link::find(path) else { return Ok(()) };
-    let Some(private) = link.find_private_folder() else { return Ok(()) };
+    let Some(link) = Link::find(path) else { return entries::reopen(path) };
+    let Some(private) = link.find_private_folder() else { return link.place.parent().map_or(Ok(()), entries::reopen) };
     let place = &link.place;
     let note = locate_note_beside(place);
 
@@ -144,10 +159,7 @@ pub fn reopen(path: &Path) -> Result<(), CopyError> {
         let folder = Staging::open(private)?;
         let kept = folder.entry().alias().join(if link.is_of_file() { FILE } else { FOLDER });
         tracing::info!(from = ?link.kept, to = ?place, "puts an old copy back in its place");
-        match swap(&kept, place) {
-            Err(error) if lacks_exchange(&error) => reopen_in_steps(&kept, place).at(place)?,
-            swapped => swapped.and_then(|()| fs::remove_file(&kept)).at(place)?,
-        }
+        replace_link(&kept, place).at(place)?;
         if !link.is_of_file() {
             keep_time(place, place, || ignore_missing(fs::rename(&note, place.join(NOTE)))).at(&note)?;
         }
@@ -187,7 +199,7 @@ fn reopen_in_steps(kept: &Path, place: &Path) -> io::Result<()> {
 }
 
 /// Renames data to a place that has nothing, or an empty folder. A plain rename would delete a file there.
-fn put_back(kept: &Path, place: &Path) -> io::Result<()> {
+pub(super) fn put_back(kept: &Path, place: &Path) -> io::Result<()> {
     if kept.is_dir() {
         return keep_time(kept, place, || fs::rename(kept, place));
     }
@@ -196,7 +208,7 @@ fn put_back(kept: &Path, place: &Path) -> io::Result<()> {
 
 /// Runs a step that takes a folder from one path to another, and gives the folder its earlier time again. That time
 /// tells of writes, and XFS changes it in an exchange.
-fn keep_time(from: &Path, to: &Path, step: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+pub(super) fn keep_time(from: &Path, to: &Path, step: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let before = fs::symlink_metadata(from)?;
     step()?;
     if before.is_dir() {

@@ -426,7 +426,8 @@ impl Drivers {
     }
 
     /// The places of those of these volumes and folders that hold data here, or the new paths of their old copies.
-    /// With `must_be_unused`, no container may write to them.
+    /// With `must_be_unused`, no container may write to them, and the entries of an old mount point return to their
+    /// place, because the caller is about to read them.
     ///
     /// # Errors
     /// One does, or the engine does not answer.
@@ -449,6 +450,9 @@ impl Drivers {
             let place = tokio::fs::canonicalize(&path).await.map_err(permanent)?;
             let checked = place.clone();
             let has_data = move || match mount_point::is_mount_point(&checked) {
+                true if must_be_unused && old_copy::has_closed_entries(&checked) => {
+                    old_copy::reopen_entries(&checked).map(|()| true)
+                }
                 true => Ok(!mount_point::is_unused(&checked)),
                 false => dunlin_data::is_occupied(&checked),
             };

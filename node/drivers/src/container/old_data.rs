@@ -9,8 +9,9 @@ use dunlin_core::access::folders;
 use dunlin_core::contract::{MoveFailure, StartSpec};
 use dunlin_core::text::quoted;
 use dunlin_core::view::mounts::{is_listed_cache, normalize};
-use dunlin_data::GroupCopy;
+use dunlin_data::mount_point;
 use dunlin_data::old_copy::{self, Link, Retirement};
+use dunlin_data::{CopyError, GroupCopy};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
 
 use super::engine::Engine;
@@ -36,12 +37,16 @@ fn format_note(name: &VolumeName, host: &str, to: &str, kept: Option<&Path>) -> 
          Bring it back to that path: dunlin volume move {word} {host}\n\
          \n"
     );
+    let place = resolve(&name.0);
+    if mount_point::is_mount_point(&place) {
+        return opening + &describe_mount_point(&place);
+    }
     let Some(kept) = kept else {
         return opening
             + "Files that you put here reach no service; `dunlin problems` names them.\n\
                Take what you need before you delete the old copy. To use it anyway, delete this note.\n";
     };
-    let place = quoted(&resolve(&name.0).to_string_lossy());
+    let place = quoted(&place.to_string_lossy());
     let private = quoted(&kept.parent().unwrap_or(kept).to_string_lossy());
     let kept = quoted(&kept.to_string_lossy());
     format!(
@@ -50,6 +55,20 @@ fn format_note(name: &VolumeName, host: &str, to: &str, kept: Option<&Path>) -> 
          Delete the old copy:        sudo rm -r {private}\n\
          Then free the path:         rm {place}  # and delete this note\n\
          Use it without dunlin:      rm {place} && sudo mv {kept} {place}  # and delete this note\n"
+    )
+}
+
+fn describe_mount_point(place: &Path) -> String {
+    let entries = quoted(&old_copy::locate_entries(place).to_string_lossy());
+    let place = quoted(&place.to_string_lossy());
+    format!(
+        "Files that you put here reach no service; `dunlin problems` names them.\n\
+         Unless this is a project, its entries become links that lead nowhere, so that programs fail.\n\
+         \n\
+         First remove the links:     sudo find {place} -maxdepth 1 -lname '/proc/moved-by-dunlin/*' -delete\n\
+         Then delete the old copy:   sudo rm -r {entries}  # and delete this note\n\
+         Or use it without dunlin:   sudo find {entries} -mindepth 1 -maxdepth 1 -exec mv -n -t {place} {{}} +  \
+         # and delete this note\n"
     )
 }
 
@@ -84,7 +103,8 @@ pub(super) fn check_old_copies(spec: &StartSpec) -> io::Result<()> {
             old_copy::remove_note(&resolve(&path)).map_err(io::Error::other)?;
         }
 
-        let may_use = (mount.read_only || is_global) && Link::find(place).is_none();
+        let may_use =
+            (mount.read_only || is_global) && Link::find(place).is_none() && !old_copy::has_closed_entries(place);
         if !may_use && let Some(note) = old_copy::find_note(place) {
             return Err(io::Error::other(format!("{path} is an old copy on its host; see {}", note.display())));
         }
@@ -112,8 +132,19 @@ pub struct MovedFolder {
     pub name: VolumeName,
     /// See [`Retirement::last_cut_at`].
     pub last_cut_at: Option<SystemTime>,
+    /// How far it is from being a point of history.
+    pub stage: OldCopyStage,
+}
+
+/// The progress of an old copy towards its point of history, which decides what may leave its place.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OldCopyStage {
     /// See [`Retirement::awaits_point`].
-    pub awaits_point: bool,
+    AwaitsPoint,
+    /// It is about to be released, which may read it once more.
+    IsSaved,
+    /// Its data has had no standby.
+    GetsNoPoint,
 }
 
 impl Drivers {
@@ -130,7 +161,7 @@ impl Drivers {
         is_old: impl Future<Output = Result<bool, MoveFailure>>,
     ) -> Result<(), MoveFailure> {
         let engine = &self.shared.engine;
-        let MovedFolder { name, last_cut_at, awaits_point } = moved;
+        let MovedFolder { name, last_cut_at, stage } = moved;
         let _retiring = engine.retiring.lock().await;
         if !belongs_to_user(&name, &engine.dirs) || !is_old.await? {
             return Ok(());
@@ -140,8 +171,14 @@ impl Drivers {
         let host = host.to_owned();
         let to = to.to_owned();
         let retire = move || {
+            let awaits_point = stage == OldCopyStage::AwaitsPoint;
             let retirement = Retirement { folder: &folder, last_cut_at, awaits_point };
-            old_copy::retire(&resolve(&name.0), retirement, |kept| format_note(&name, &host, &to, kept))
+            let place = resolve(&name.0);
+            old_copy::retire(&place, retirement, |kept| format_note(&name, &host, &to, kept))?;
+            if stage == OldCopyStage::GetsNoPoint {
+                old_copy::close_entries(&place);
+            }
+            Ok::<_, CopyError>(())
         };
         on_thread(retire).await?.map_err(permanent)
     }
@@ -163,7 +200,9 @@ impl Drivers {
             let dirs = self.shared.engine.dirs.clone();
             let release = move || {
                 if belongs_to_user(&name, &dirs) {
-                    return old_copy::record_saved(&resolve(&name.0), group).map_err(io::Error::other);
+                    let place = resolve(&name.0);
+                    old_copy::close_entries(&place);
+                    return old_copy::record_saved(&place, group).map_err(io::Error::other);
                 }
                 copy.absorb(&path, &find_places(&name, group, &info, &dirs).1).map_err(io::Error::other)?;
                 // The engine expects a volume to have its folder.

@@ -9,7 +9,7 @@ use dunlin_core::data::copies::verdict::list_lineages;
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_core::data::updates::CUT_PATIENCE;
 use dunlin_data::{CopyError, CutOutcome, FREEZE_LIMIT, PATIENCE, Progress, Sender};
-use dunlin_drivers::{OfferError, release_free_heap};
+use dunlin_drivers::{OfferError, OldCopyStage, release_free_heap};
 use dunlin_gossip::model::{Concern, GroupId, UpdateId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -143,8 +143,9 @@ impl Agent {
                 tokio::spawn(async move { copier.drivers.prepare_starts(&workloads).await });
             }
             CopyCommand::RetireFolders { folders, to, last_cut, awaits_point } => {
+                let stage = if awaits_point { OldCopyStage::AwaitsPoint } else { OldCopyStage::GetsNoPoint };
                 tokio::spawn(async move {
-                    if let Err(error) = copier.retire_folders(folders, &to, last_cut, awaits_point).await {
+                    if let Err(error) = copier.retire_folders(folders, &to, last_cut, stage).await {
                         tracing::warn!(%error, "cannot leave a note in a folder whose data has moved");
                     }
                 });

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dunlin_core::contract::MoveFailure;
 use dunlin_core::view::View;
 use dunlin_data::{LoggedCut, lower_priority, old_copy};
-use dunlin_drivers::{MovedFolder, on_thread};
+use dunlin_drivers::{MovedFolder, OldCopyStage, on_thread};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{CutId, FaultKind, GroupId, VolumeName};
 
@@ -33,7 +33,7 @@ impl Copier {
         names: Vec<VolumeName>,
         to: &str,
         last_cut: Option<(GroupId, CutId)>,
-        awaits_point: bool,
+        stage: OldCopyStage,
     ) -> Result<(), MoveFailure> {
         let mut logged = None;
         if let Some((group, cut)) = last_cut {
@@ -44,7 +44,7 @@ impl Copier {
         let mut result = Ok(());
         for name in names.into_iter().filter(VolumeName::is_folder) {
             let last_cut_at = logged.as_ref().filter(|cut| cut.roots.contains_key(&name)).map(|cut| cut.logged_at);
-            let moved = MovedFolder { name: name.clone(), last_cut_at, awaits_point };
+            let moved = MovedFolder { name: name.clone(), last_cut_at, stage };
             let is_old = self.is_unused(name);
             result = result.and(self.drivers.retire_folder(moved, &self.host, to, is_old).await);
         }

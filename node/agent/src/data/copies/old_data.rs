@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use dunlin_core::contract::{Comparison, CopyReport, Input, MoveFailure, OldDataOutcome, OldDataStep, Transfer};
 use dunlin_core::data::copies::Goal;
 use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
-use dunlin_drivers::{judge_copy_error, on_thread};
+use dunlin_drivers::{OldCopyStage, judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ChangedFiles, GroupId, Overrun, PointMarks, Receipt, VolumeName};
 
@@ -122,7 +122,7 @@ impl Copier {
         needs_point: bool,
     ) -> Result<OldDataOutcome, MoveFailure> {
         // Single files have waited for their point, and the first attempt with a folder may have failed.
-        self.retire_folders(roots.clone(), "another host", None, false).await?;
+        self.retire_folders(roots.clone(), "another host", None, OldCopyStage::IsSaved).await?;
         self.pursue(group, Goal::Release { roots, needs_point }).await.map(|_| OldDataOutcome::Released)
     }
 
