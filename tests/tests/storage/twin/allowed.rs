@@ -55,7 +55,8 @@ const ALLOWED: &[Allowed] = &[
         covers: |difference| {
             let is_marked = match &*difference.aspect {
                 "foreign change of /busy/" => true,
-                "foreign change of /idle/" => difference.event.starts_services(),
+                // Each new stream to the standby begins with a mark.
+                "foreign change of /idle/" => !matches!(difference.event, Event::Calm | Event::Load),
                 _ => false,
             };
             is_marked && difference.only_dunlin == ["attributes"]
