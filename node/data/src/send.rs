@@ -15,6 +15,7 @@ mod index;
 mod listing;
 mod marks;
 mod open_files;
+mod overlays;
 mod progress;
 mod recent;
 mod recorder;
@@ -22,6 +23,7 @@ mod rest;
 mod resume;
 mod round;
 mod source;
+mod sweep;
 mod tail;
 mod unseen;
 pub(crate) mod watcher;
@@ -47,6 +49,7 @@ use recorder::Recorder;
 use resume::ResumeLog;
 use round::{Pace, Round};
 use source::Source;
+use sweep::Sweep;
 use tail::Tail;
 use watcher::{Events, Hint, Watcher};
 pub use writers::{Hold, Writers};
@@ -64,7 +67,7 @@ use crate::wire::{Channel, Command, Commit, Reply};
 pub const FREEZE_LIMIT: Duration = Duration::from_millis(500);
 /// A stamp proves nothing if it is younger than this, because two writes can get the same time.
 const SETTLING: Duration = Duration::from_secs(2);
-/// An empty cut goes to the receiver only if the last one that did is older than this.
+/// An empty cut goes to the receiver only if the receiver has had no cut for this long.
 const QUIET: Duration = Duration::from_secs(6);
 /// Files of this size are followed by write events while they are busy.
 const LARGE: u64 = 4 << 20;
@@ -93,9 +96,9 @@ fn read_clock(clock: libc::clockid_t) -> Duration {
 pub struct Original {
     /// The path of the folder or file.
     pub path: PathBuf,
-    /// The lineage of the cuts, if it gets the mark of each.
+    /// The lineage of the cuts, if the original gets the mark of each.
     pub lineage: Option<Lineage>,
-    /// The file that takes the marks of the cuts which find it unchanged, for [`crate::write_owed_mark`].
+    /// The file that takes the marks of the cuts which find the original unchanged, for [`crate::write_owed_mark`].
     pub owed_mark: Option<PathBuf>,
 }
 
@@ -111,8 +114,9 @@ pub struct Sender {
     block_size: u64,
     /// The number of the last cut.
     number: u64,
-    /// The size of the data, and its blocks when that was measured.
+    /// The bytes of the data at the start of the stream, and the number of its blocks at the first cut.
     measured: (u64, Option<u64>),
+    /// The bytes of changes that were sent since the last cut.
     backlog: u64,
     /// The roots that the next cut has to mark.
     changed_roots: BTreeSet<usize>,
@@ -120,9 +124,9 @@ pub struct Sender {
     is_committed: bool,
     /// True if the next cut has to go to the receiver even if it is empty, because a caller waits for it.
     pub is_awaited: bool,
-    /// The first of the cuts in a row that have failed, and their number.
+    /// When the present run of failed cuts began, and how many cuts it has.
     failures: Option<(Instant, u32)>,
-    /// The number of those that have [stalled](CutOutcome::has_stalled).
+    /// The number of cuts that have [stalled](CutOutcome::has_stalled) since the last successful one.
     stalls: u64,
     /// The time for which cuts may fail before they need a freeze. It is [`PATIENCE`] at first.
     pub patience: Duration,
@@ -144,11 +148,12 @@ pub struct Sender {
     /// The two passes of the check: over the entries that were written, and over all entries.
     passes: [Pass; 2],
     check: Check,
-    /// The last scan of the writers' files, and the time before it.
+    /// The last scan of the writers' files.
     open_files: OpenFiles,
+    /// When the last scan of the writers' files began.
     scanned_at: SystemTime,
     foreign: ForeignFiles,
-    /// When a process outside the containers last wrote while they were frozen.
+    /// When a process outside the containers last wrote during a freeze.
     freeze_spoilt_at: Option<Instant>,
     /// During a rest: the root, path and process of each file that a writer has closed since the rest began.
     closings: Option<Vec<(usize, PathBuf, u32)>>,
@@ -157,6 +162,7 @@ pub struct Sender {
     /// The files that processes outside the containers open too briefly for a scan to see. These files get guards.
     closed_by_foreigners: BTreeSet<Inode>,
     guards: Guards,
+    sweep: Sweep,
     /// True if a rest has overlooked a changed file, so that the next cut has to watch the openings of files.
     pub(crate) has_overlooked: bool,
     recent: Option<RecentFiles>,
@@ -180,6 +186,7 @@ pub struct Sender {
     #[cfg(test)]
     pub(crate) ignores_host: bool,
     pub(crate) max_compared: u64,
+    pub(crate) min_slice: usize,
     pub(crate) renames_from: u64,
     pub(crate) follows_from: Option<u64>,
     pub(crate) clones_from: fn(FileSystem) -> u64,
@@ -244,6 +251,7 @@ impl Sender {
             held: OpenFiles::default(),
             closed_by_foreigners: BTreeSet::new(),
             guards: Guards::default(),
+            sweep: Sweep::new(Instant::now()),
             has_overlooked: false,
             recent: None,
             tracker: None,
@@ -262,6 +270,7 @@ impl Sender {
             #[cfg(test)]
             ignores_host: true,
             max_compared: unseen::MAX_COMPARED,
+            min_slice: sweep::MIN_SLICE,
             renames_from: MIN_RENAMED,
             follows_from: Some(LARGE),
             clones_from: FileSystem::min_clone_size,
@@ -316,7 +325,7 @@ impl Sender {
         self.channel.send_now(&Command::Sync).and_then(|()| self.read_done()).map_err(|error| self.give_up(error))
     }
 
-    /// The bytes that were last read by write events. [`Self::finish`] reads them all again.
+    /// The size of the files whose last reading has relied on write events. [`Self::finish`] reads those files whole.
     #[must_use]
     pub fn count_unproven_bytes(&self) -> u64 {
         let blocks: u64 = self.sources.iter().map(|it| it.index.count_blocks(|copied| copied.rests_on_events)).sum();
@@ -423,16 +432,14 @@ impl Sender {
     }
 
     fn scan_open_files(&mut self) -> Result<(), CopyError> {
-        match &mut self.tracker {
-            Some(tracker) => {
-                tracker.collect_events();
-                // A lost event may have reported a write through a name outside the roots.
-                if tracker.has_lost_events {
-                    self.sources.iter_mut().for_each(|source| source.hint_linked_files(true));
-                }
-            }
-            None => self.sources.iter_mut().for_each(|source| source.hint_linked_files(false)),
+        if let Some(tracker) = &mut self.tracker {
+            tracker.collect_events();
         }
+        if self.tracker.as_ref().is_none_or(|tracker| tracker.has_lost_events) {
+            self.sweep.blind_at = Instant::now();
+            self.sources.iter_mut().for_each(Source::hint_linked_files);
+        }
+        self.sources.iter_mut().for_each(Source::hint_unannounced_files);
 
         self.scanned_at = SystemTime::now();
         self.open_files = self.writers.list().and_then(|pids| open_files::find(&pids)).map_err(CopyError::Writers)?;
@@ -465,7 +472,7 @@ impl Sender {
         self.sources.iter_mut().map(wait).collect()
     }
 
-    /// Returns false if the deadline has come first.
+    /// Sends the changes that hints name. Returns false if the deadline of `pace` has come first.
     fn run_round(&mut self, pace: Pace, uses_clones: bool) -> Result<bool, CopyError> {
         let clones_from = uses_clones.then_some(self.clones_from);
         let (round, sources) = self.begin_round(pace);
@@ -474,7 +481,7 @@ impl Sender {
         Ok(is_complete)
     }
 
-    /// Ends a cut.
+    /// Marks the roots, and has the receiver store all that was sent as the state at `moment`.
     fn commit(&mut self, moment: Instant) -> Result<(), CopyError> {
         let (mut round, sources) = self.begin_round(Pace::Free);
         sources.iter_mut().try_for_each(|source| source.send_links(&mut round))?;
@@ -518,7 +525,7 @@ impl Sender {
         }
     }
 
-    /// Dates the cut or gap that follows.
+    /// Tells the receiver this host's time of day at the moment of the next cut or gap.
     fn queue_clock(&mut self, moment: Instant) {
         self.channel.queue(&Command::Clock(date_receipt(SystemTime::now() - moment.elapsed())), &[]);
     }
@@ -540,8 +547,8 @@ impl Sender {
         if matches!(self.read_reply()?, Reply::Done) { Ok(()) } else { Err(CopyError::Protocol) }
     }
 
-    /// Returns the error to report. It first tells the receiver if the copy was wrong, because the history may be wrong
-    /// too. It also tells of a root that is gone, because the last cuts may be from the middle of its deletion.
+    /// Returns the error to report. The receiver first hears of a wrong copy, because its history may be wrong too, and
+    /// of a root that is gone, because the last cuts may be from the middle of that root's deletion.
     fn give_up(&mut self, error: CopyError) -> CopyError {
         if matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_)) {
             // The next stream has to compare everything.

@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dunlin_gossip::hash::hash64;
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags};
 use rustix::io::Errno;
 
 use crate::error::{AtPath as _, CopyError};
@@ -85,6 +85,14 @@ impl Entry {
     /// A path that leads to this very entry, even if it is a link or has been renamed.
     pub(crate) fn alias(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.handle.as_raw_fd()).into()
+    }
+
+    /// The [stamp](stamp_of) of an entry of this folder. That takes one call, because the entry is not opened.
+    pub(crate) fn read_stamp(&self, name: &OsStr) -> io::Result<u64> {
+        let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
+        let status = rustix::fs::statx(&self.handle, name, flags, StatxFlags::BASIC_STATS)?;
+        let identity = (rustix::fs::makedev(status.stx_dev_major, status.stx_dev_minor), status.stx_ino);
+        Ok(digest_stamp(identity, status.stx_size, status.stx_ctime.tv_sec, status.stx_ctime.tv_nsec.into()))
     }
 
     pub(crate) fn read_link(&self) -> io::Result<Vec<u8>> {
@@ -209,8 +217,11 @@ pub(crate) fn has_vanished(error: &io::Error) -> bool {
 /// The *stamp* of an entry: a digest of its device, inode, size and time of change. It is valid only on this host.
 pub(crate) fn stamp_of(entry: &Entry) -> u64 {
     let metadata = &entry.metadata;
-    let changed = [metadata.ctime(), metadata.ctime_nsec()].map(i64::cast_unsigned);
-    let facts = [metadata.dev(), metadata.ino(), metadata.len(), changed[0], changed[1]];
+    digest_stamp(entry.identity(), metadata.len(), metadata.ctime(), metadata.ctime_nsec())
+}
+
+fn digest_stamp((device, inode): Identity, size: u64, changed_seconds: i64, changed_nanoseconds: i64) -> u64 {
+    let facts = [device, inode, size, changed_seconds.cast_unsigned(), changed_nanoseconds.cast_unsigned()];
     hash64(facts.map(u64::to_le_bytes).as_flattened())
 }
 
@@ -256,5 +267,18 @@ impl Summary {
     /// A digest that is equal for an exact copy on another host. It does not cover the content of files.
     pub(crate) fn outline(&self) -> [u8; 32] {
         self.outline.finalize().into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stamp_read_by_name_equals_that_of_the_open_entry() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("file"), "content").unwrap();
+        let root = Entry::open_root(folder.path()).unwrap();
+        assert_eq!(root.read_stamp("file".as_ref()).unwrap(), stamp_of(&root.open("file".as_ref()).unwrap()));
     }
 }

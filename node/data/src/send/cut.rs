@@ -18,14 +18,14 @@ use crate::wire::Command;
 
 /// The time without a cut after which a group needs a freeze. A copy counts as behind after a minute.
 pub const PATIENCE: Duration = Duration::from_secs(20);
-/// The cuts that have to fail before that freeze. One cut with a large upload can outlast the patience.
+/// The cuts that have to fail before a freeze. One cut with a large upload can outlast the patience.
 const MIN_TRIES: u32 = 3;
 /// After a round this short, another round of the bulk would not shorten the cut's last round.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// The limits of a search for a gap. Each round can send a busy block again.
 const GAP_SEARCH: Duration = Duration::from_millis(100);
 const GAP_ROUNDS: u32 = 200;
-/// The changes that wait for a cut may have this many bytes more than twice the data.
+/// The stream fails once the changes that wait for a cut exceed twice the data by this many bytes.
 const MAX_BACKLOG: u64 = 2 << 30;
 /// A freeze stays reported to the receiver for this long.
 const FREEZE_NOTICE: Duration = Duration::from_hours(1);
@@ -55,15 +55,15 @@ pub enum Hindrance {
 /// The result of an attempt to make a cut.
 #[derive(Debug, Default)]
 pub struct CutOutcome {
-    /// The moment whose state the receiver now has on its disk. None if the cut has failed.
+    /// The receiver now has all writes from before this moment on its disk. None if the cut has failed.
     pub moment: Option<Instant>,
     /// True if nothing had changed.
     pub is_empty: bool,
-    /// Its proof, unless it is empty or has failed.
+    /// The cut's proof. None if the cut is empty or has failed.
     pub proof: Option<Proof>,
-    /// True if it has failed although no writer was to run. Otherwise a failed cut has stronger means left.
+    /// True if the cut has failed although no writer was to run. Otherwise a failed cut has stronger means left.
     pub has_stalled: bool,
-    /// Set if the patience is over, and no freeze was tried.
+    /// Set if cuts have failed for longer than [`Sender::patience`], and this one has tried no freeze.
     pub hindrance: Option<Hindrance>,
     /// The time for which writers were frozen.
     pub frozen_for: Duration,
@@ -95,7 +95,7 @@ pub(super) enum FreezeCause {
 /// The result of the rounds during one hold.
 enum Finding {
     Proven(Proof),
-    /// It has to be confirmed after the hold.
+    /// A rest or a halt, which counts only if the checks after the hold pass.
     Rest(Rest),
     /// A writer was busy.
     Disturbed,
@@ -107,6 +107,9 @@ impl Sender {
     pub(super) fn try_cut(&mut self) -> Result<CutOutcome, CopyError> {
         let began = Instant::now();
         let have_calls_ended = self.catch_up()?;
+        if self.sweep(began)? {
+            self.send_bulk()?;
+        }
         let mut outcome = CutOutcome { is_empty: self.is_unchanged(), ..CutOutcome::default() };
         if outcome.is_empty {
             // Without write events, only the last scan of the host shows that no process has mapped a file.
@@ -137,6 +140,7 @@ impl Sender {
             return Err(CopyError::MissedWrite(path));
         }
 
+        outcome.moment = Some(self.sweep.date_cut(moment, self.is_awaited));
         if std::mem::take(&mut self.is_awaited)
             || !outcome.is_empty
             || !matches!(self.check, Check::Routine)
@@ -317,7 +321,7 @@ impl Sender {
         self.channel.flush()
     }
 
-    /// True if write events tell each round what to read, so that a gap is found soon or not at all.
+    /// True if write events tell each round what to read, so that a search finds a gap soon or not at all.
     fn has_short_rounds(&mut self) -> Result<bool, CopyError> {
         Ok(self.can_find_gaps()? && self.guards.list_own().is_empty())
     }
@@ -326,7 +330,7 @@ impl Sender {
     fn check_foreign(&mut self, hold: Hold, finding: Finding) -> Result<Finding, CopyError> {
         let has_rested = match finding {
             Finding::Proven(Proof::Standstill) | Finding::Rest(Rest { witness: Witness::Scheduler, .. }) => {
-                self.have_foreign_files_rested()?
+                self.have_foreign_files_rested()? && self.have_unannounced_files_rested()?
             }
             Finding::Rest(_) => self.check_guards()? && !self.has_unguarded_mapping(),
             Finding::Proven(_) | Finding::Disturbed | Finding::Stalled => true,
@@ -377,7 +381,7 @@ impl Sender {
         Ok(if is_complete { Finding::Proven(Proof::Standstill) } else { Finding::Stalled })
     }
 
-    /// Returns the time that it has taken.
+    /// Sends the files that the last round has cloned, and returns the time that this has taken.
     fn send_clones(&mut self) -> Result<Duration, CopyError> {
         let began = Instant::now();
         let (mut round, sources) = self.begin_round(Pace::Free);

@@ -86,7 +86,7 @@ pub(super) struct ForeignFiles {
 }
 
 impl Sender {
-    /// Replaces the foreign files by those of a scan that has begun at `since` or later. Returns the earlier ones.
+    /// Replaces the foreign files by those of a scan that has begun at `since` or later. Returns the replaced files.
     pub(super) fn scan_host(&mut self, since: Instant) -> Result<ForeignFiles, CopyError> {
         #[cfg(test)]
         if self.ignores_host {
@@ -127,10 +127,13 @@ impl Sender {
     pub(super) fn renew_foreign_files(&mut self) -> Result<(), CopyError> {
         let now = Instant::now();
         let mut oldest = now.checked_sub(MAX_SCAN_AGE).unwrap_or(now);
-        // An earlier scan would date a cut without write events before the request that somebody waits for.
-        if self.has_unexplained_mapping()? || (self.is_awaited && self.tracker.is_none()) {
+        let has_unexplained_mapping = self.has_unexplained_mapping()?;
+        // The event of a mapping through an overlay does not name the upper file, so only a scan finds that file.
+        let relies_on_scans = self.tracker.as_ref().is_none_or(|it| it.deviceless_mapping_at > self.foreign.scanned_at);
+        // An awaited cut needs a scan from after the request.
+        if has_unexplained_mapping || (self.is_awaited && relies_on_scans) {
             oldest = Instant::now();
-        } else if self.tracker.is_some() && self.list_foreign_writers().is_empty() {
+        } else if !relies_on_scans && self.list_foreign_writers().is_empty() {
             return Ok(());
         }
 
@@ -144,7 +147,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Scans the host and the containers again if their last scan has followed lost events.
+    /// Scans the host and the containers again after lost write events, because one may have reported a mapping.
     pub(super) fn scan_after_lost_events(&mut self) -> Result<(), CopyError> {
         if self.tracker.as_ref().is_some_and(|tracker| tracker.needs_host_scan) {
             self.scan_host(Instant::now())?;
@@ -166,7 +169,7 @@ impl Sender {
         Ok(!files.small.is_empty() || !files.large.is_empty() || unexplained.len() > MAX_UNEXPLAINED)
     }
 
-    /// Selects the files that the copy has.
+    /// The part of `inodes` that the copy has.
     fn list_indexed(&mut self, inodes: &BTreeSet<Inode>) -> BTreeSet<Inode> {
         self.sources.iter_mut().flat_map(|source| source.index.find(inodes)).map(|(_, inode)| inode).collect()
     }
@@ -268,7 +271,7 @@ impl Sender {
     /// True if a process outside the containers has closed one of `files` since the last round began. The process may
     /// have written through a mapping that no scan has seen, so the file gets a guard.
     pub(super) fn has_foreign_closing(&mut self, files: &BTreeSet<Inode>) -> Result<bool, CopyError> {
-        // Without fanotify, only the scans tell of such a process.
+        // Without fanotify, no event reports a closing.
         if self.watcher.is_none() {
             return Ok(false);
         }
@@ -298,7 +301,7 @@ impl Sender {
         Ok(true)
     }
 
-    /// True if a process outside the containers has lately written during a freeze, so that another would be in vain.
+    /// True if a process outside the containers has lately written during a freeze, so that another freeze would fail.
     pub(super) fn is_freeze_futile(&self) -> bool {
         self.freeze_spoilt_at.is_some_and(|at| at.elapsed() < FREEZE_RESPITE)
     }

@@ -23,7 +23,7 @@ use crate::error::CopyError;
 use crate::tree::{Entry, stamp_of};
 use crate::write_events::{DiskWatch, Unavailable};
 
-/// The limits of a search for a gap. It begins no further round beyond either.
+/// The limits of a search for a gap. No round begins after `rounds` rounds, or after `time`.
 pub(super) struct Budget {
     pub(super) pace: Pace,
     pub(super) rounds: u32,
@@ -46,7 +46,7 @@ pub(super) struct Tracker {
     watch: DiskWatch,
     /// True if events may be missing since the last scan of the open files.
     pub(super) has_lost_events: bool,
-    /// True if events have been lost since the last scan of the whole host. One may have reported any process's mapping.
+    /// True if events have been lost since the last scan of the whole host. One may have reported a mapping.
     pub(super) needs_host_scan: bool,
     /// True if a call from before the last scan of the open files may still change a file without a further event.
     has_doubts: bool,
@@ -60,6 +60,8 @@ pub(super) struct Tracker {
     mapped: BTreeSet<Inode>,
     /// The files that events have made unseen since the last scan of the whole host. Any process may have them mapped.
     pub(super) unexplained: BTreeSet<Inode>,
+    /// When an event last reported a mapping on a file system without a block device, which may be an overlay.
+    pub(super) deviceless_mapping_at: Option<Instant>,
 }
 
 impl Tracker {
@@ -73,6 +75,7 @@ impl Tracker {
             earlier_unseen: BTreeSet::new(),
             mapped: BTreeSet::new(),
             unexplained: BTreeSet::new(),
+            deviceless_mapping_at: None,
             needs_host_scan: false,
         }
     }
@@ -96,9 +99,12 @@ impl Tracker {
         self.earlier_unseen.clear();
     }
 
-    /// Returns the files that the new events make unseen.
+    /// Takes the new write events, and returns the files that can now change without a further event.
     pub(super) fn collect_events(&mut self) -> BTreeSet<Inode> {
         let activity = self.watch.take();
+        if activity.unseen.iter().any(|(device, _)| rustix::fs::major(*device) == 0) {
+            self.deviceless_mapping_at = Some(Instant::now());
+        }
         let unseen: BTreeSet<Inode> = activity.unseen.into_iter().map(inode_of).collect();
         self.has_lost_events |= activity.is_incomplete;
         self.written.extend(activity.written.into_iter().map(inode_of));
@@ -138,7 +144,7 @@ impl Tracker {
 }
 
 impl Sender {
-    /// Has write events for all roots from now on, or else for none.
+    /// Starts or renews the write events of all roots. After a failure, no root has any.
     pub(super) fn track_writes(&mut self) -> Result<(), Obstacle> {
         let earlier = self.tracker.take();
         if self.follows_from.is_none() {
@@ -166,7 +172,7 @@ impl Sender {
         Ok(self.list_compared()?.is_some())
     }
 
-    /// The files that each gap has to compare. None if a write could be unseen even so.
+    /// The files that each gap has to compare. None if a write could escape both events and comparisons.
     fn list_compared(&mut self) -> Result<Option<Vec<Unseen>>, CopyError> {
         let Some(tracker) = self.tracker.as_ref().filter(|tracker| tracker.is_sure()) else { return Ok(None) };
         let unseen = &tracker.unseen | &tracker.earlier_unseen;

@@ -76,14 +76,14 @@ pub(super) struct Copied {
     /// The digest of the entry's attributes.
     pub(super) attributes: u64,
     pub(super) content: Content,
-    /// The original when it was last read. After a search, only [`Index::set_inode`] may change it.
+    /// The original's inode at its last reading. Only [`Index::set_inode`] keeps [`Index::find`] in step with it.
     pub(super) inode: Inode,
     pub(super) stamp: u64,
     /// True if any later write to the original would change its stamp.
     pub(super) is_settled: bool,
     /// True if only write events vouch for parts that were not read at this stamp.
     pub(super) rests_on_events: bool,
-    /// True if it has been written since its last check.
+    /// True if the entry's copy has been written since its last check.
     pub(super) is_unchecked: bool,
     pub(super) waits: Waits,
 }
@@ -103,7 +103,7 @@ impl Copied {
         }
     }
 
-    /// Its digest in a manifest.
+    /// The entry's digest in a manifest.
     pub(super) fn digest(&self) -> u64 {
         let blocks: &[Block] = match &self.content {
             Content::Empty => &[],
@@ -150,7 +150,7 @@ impl InodeFilter {
         self.words[word] & mask == mask
     }
 
-    /// True if it errs for about one inode in 100.
+    /// True if the filter wrongly claims about one inode in 100.
     const fn is_full(&self) -> bool {
         self.set_bits > 16 * self.words.len()
     }
@@ -162,7 +162,7 @@ pub(super) struct Index {
     root: Option<Copied>,
     /// The entries of each folder.
     folders: BTreeMap<PathBuf, Entries>,
-    /// The inodes of all entries. It is built on demand.
+    /// A filter of the inodes of all entries, built on demand.
     inodes: Option<InodeFilter>,
     /// A cache of all paths of the inodes that were looked up lately. It may also hold paths that are out of date.
     found: BTreeMap<Inode, BTreeSet<PathBuf>>,
@@ -218,7 +218,7 @@ impl Index {
         }
     }
 
-    /// Gives a folder a name that is free, in a folder that is there.
+    /// Renames a folder. The index must have the parent of `to`, and not `to` itself.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) {
         let place = from.parent().zip(from.file_name());
         if let Some(folder) = place.and_then(|(parent, name)| self.folders.get_mut(parent)?.remove(name)) {
@@ -312,7 +312,7 @@ impl Index {
         if inodes.is_empty() {
             return Vec::new();
         }
-        // This runs in a freeze. Most entries fail the test of one word.
+        // The search runs during a hold, so a filter rejects most entries by reading one word.
         let mut filter = InodeFilter::with_room_for(inodes.len());
         inodes.iter().for_each(|inode| filter.insert(*inode));
         let is_wanted = |copied: &Copied| filter.may_contain(copied.inode) && inodes.contains(&copied.inode);
@@ -325,13 +325,23 @@ impl Index {
         found
     }
 
+    /// Each folder from `folder` on, with its entries. Those of `folder` itself begin after `name`.
+    pub(super) fn list_folders_after<'a>(
+        &'a self,
+        folder: &'a Path,
+        name: &'a OsStr,
+    ) -> impl Iterator<Item = (&'a Path, impl Iterator<Item = (&'a OsStr, &'a Copied)>)> {
+        self.folders.range(folder.to_owned()..).map(move |(path, entries)| {
+            let after = if path == folder { Excluded(name) } else { Unbounded };
+            (path.as_path(), entries.range::<OsStr, _>((after, Unbounded)).map(|(name, copied)| (&**name, copied)))
+        })
+    }
+
     /// The first entry after `path` that `is_wanted`, folder by folder. The root comes before all others.
     pub(super) fn next_after(&self, path: &Path, is_wanted: impl Fn(&Copied) -> bool) -> Option<PathBuf> {
         let (parent, name) = path.parent().zip(path.file_name()).unwrap_or_else(|| (path, OsStr::new("")));
-        self.folders.range(parent.to_owned()..).find_map(|(folder, entries)| {
-            let after = if folder == parent { Excluded(name) } else { Unbounded };
-            let found = entries.range::<OsStr, _>((after, Unbounded)).find(|(_, copied)| is_wanted(copied));
-            found.map(|(name, _)| folder.join(&**name))
+        self.list_folders_after(parent, name).find_map(|(folder, mut entries)| {
+            entries.find(|(_, copied)| is_wanted(copied)).map(|(name, _)| folder.join(name))
         })
     }
 

@@ -8,6 +8,7 @@ use std::{fs, io};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
 use super::index::{Inode, inode_of};
+use super::overlays::Overlays;
 use crate::tree::Identity;
 
 /// How a file is open. Each variant hides more of its writes than the variant before it.
@@ -61,7 +62,7 @@ impl OpenFiles {
         }
     }
 
-    /// The files that hide at least as much as this way does.
+    /// The files that are open as `least`, or in a way that hides more of their writes.
     pub(super) fn list_from(&self, least: Access) -> BTreeSet<Inode> {
         self.access.iter().filter(|(_, access)| **access >= least).map(|(inode, _)| *inode).collect()
     }
@@ -78,12 +79,13 @@ impl OpenFiles {
     }
 }
 
-/// Fails if the agent may not look into one of the processes. A process that has exited has no files.
+/// Lists the files that these processes can write to. Fails if the agent may not look into one that still runs.
 pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
     let mut found = OpenFiles { processes: pids.to_vec(), ..OpenFiles::default() };
     for pid in pids {
         let Some((thread, maps)) = read_maps(*pid)? else { continue };
         add_descriptors(&mut found, thread);
+        let mut overlays = Overlays::of(thread);
         for (start, end, identity, is_writable) in maps.split(|byte| *byte == b'\n').filter_map(parse_shared) {
             let link = format!("/proc/{thread}/map_files/{start:x}-{end:x}");
             // `mprotect` cannot allow writes to a file that was opened for reading.
@@ -92,9 +94,14 @@ pub(super) fn find(pids: &[u32]) -> io::Result<OpenFiles> {
             }
             match identify_file(link.as_ref()) {
                 // A file without a name can get one before the next scan.
-                Ok(Some(file)) => found.add_mapping(*pid, file, is_writable),
+                Ok(Some(file)) => {
+                    found.add_mapping(*pid, file, is_writable);
+                    if let Some(upper) = overlays.find_upper_file(link.as_ref()) {
+                        found.add_mapping(*pid, upper, is_writable);
+                    }
+                }
                 Ok(None) => {}
-                // An unprivileged LXC may not follow these links.
+                // An unprivileged LXC may not follow the links in `map_files`.
                 Err(_) => {
                     found.add_mapping(*pid, identity, is_writable);
                     found.unresolved.insert((*pid, identity.1, is_writable));

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::wire::codec;
@@ -32,11 +31,10 @@ use crate::write_events::wait_for_lock;
 /// A long round waits for the locks of its entries once it has visited this many, so that their paths need no memory.
 const MAX_VISITED: usize = 4_096;
 
-/// Without write events, each scan looks at this many files with several names. More are looked at once in a period.
+/// Without write events, each round looks at a root's files with several names, unless it has more than this.
 const MAX_POLLED_LINKS: usize = 1_024;
-const LINK_PERIOD: Duration = Duration::from_secs(30);
 
-/// The names of a file that has several. Only the first is ever written to.
+/// The names of a file that has several. The receiver writes only to the first name.
 #[derive(Debug)]
 struct Names {
     first: PathBuf,
@@ -47,7 +45,7 @@ struct Names {
 pub(super) struct Special {
     kind: Kind,
     attributes: Attributes,
-    /// A digest of all that its copy has. Two changes within one tick of the clock would leave a file's stamp alone.
+    /// A digest of all that the entry's copy has. A time would miss a second change within one tick of the clock.
     pub(super) stamp: u64,
 }
 
@@ -67,20 +65,21 @@ impl Special {
 /// A folder or file, and the state of its copy.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// Its index among the roots.
+    /// The index of this root among the group's roots.
     pub(super) number: usize,
     pub(super) path: PathBuf,
-    /// The lineage of its cuts, if it gets their marks.
+    /// The lineage of the cuts, if this root gets their marks.
     pub(super) lineage: Option<Lineage>,
     /// The number of the mark that this stream last wrote, or else found at its start.
     pub(super) mark_number: Option<u64>,
-    /// The file for the marks that it is spared, and the number of the last such mark.
+    /// The file that takes the marks of the cuts which find this root unchanged.
     pub(super) owed_mark: Option<PathBuf>,
+    /// The number of the last mark in the file `owed_mark`.
     pub(super) owed_number: Option<u64>,
     /// Identifies the root, if it is a folder.
     pub(super) id: Option<CopyId>,
     pub(super) file_system: FileSystem,
-    /// The devices of its files, if `/proc/PID/maps` may name others.
+    /// The devices of this root's files, if `/proc/PID/maps` may name others.
     pub(super) devices: BTreeSet<u64>,
     pub(super) index: Index,
     /// The entries that are still to be looked at.
@@ -96,7 +95,7 @@ pub(super) struct Source {
     /// The large files whose writes are known by range.
     pub(super) followed: BTreeMap<PathBuf, Followed>,
     pub(super) cloner: Cloner,
-    /// The files that a round has not read, because the last one will clone them.
+    /// The files that a round has not read, because the last round of the cut will clone them.
     pub(super) deferred: BTreeSet<PathBuf>,
     /// The files that the last round has cloned.
     pub(super) clones: BTreeMap<PathBuf, FileState>,
@@ -104,15 +103,16 @@ pub(super) struct Source {
     pub(super) unfinished: Option<PathBuf>,
     /// The entries that a check has found changed, each with a block that differs. A hint must explain each change.
     pub(super) suspects: BTreeMap<PathBuf, Option<u32>>,
+    /// The files in which the [sweep](super::sweep) has found a change without an event, until their stamps settle.
+    pub(super) unannounced: BTreeSet<PathBuf>,
     /// The files with several names, for which the index has not been searched yet.
     newly_linked: BTreeSet<Inode>,
     names: BTreeMap<Identity, Names>,
-    /// When the files in `names` last got hints.
-    links_hinted_at: Instant,
     /// The file of each name in `names`.
     linked: BTreeMap<PathBuf, Identity>,
-    /// The further names, and the attributes of folders with their digests, that wait for the end of the cut.
+    /// The further names of files that wait for the end of the cut.
     unsent_links: BTreeMap<PathBuf, Identity>,
+    /// The attributes of folders that wait for the end of the cut, with their digests.
     unsent_folders: BTreeMap<PathBuf, (Attributes, u64)>,
 }
 
@@ -141,16 +141,17 @@ impl Source {
             clones: BTreeMap::new(),
             unfinished: None,
             suspects: BTreeMap::new(),
+            unannounced: BTreeSet::new(),
             newly_linked: BTreeSet::new(),
             names: BTreeMap::new(),
-            links_hinted_at: Instant::now(),
             linked: BTreeMap::new(),
             unsent_links: BTreeMap::new(),
             unsent_folders: BTreeMap::new(),
         }
     }
 
-    /// Opens the root. A folder must still be the one that the standby has agreed to. Editors replace a file.
+    /// Opens the root. A folder must still be the one that the standby has agreed to. A file need not be,
+    /// because editors replace files.
     pub(super) fn open(&self) -> Result<Entry, CopyError> {
         let root = Entry::open_root(&self.path).at(&self.path)?;
         let id = root.metadata.is_dir().then(|| CopyId::of(&root.metadata));
@@ -164,12 +165,18 @@ impl Source {
 
     /// Has the next round compare the stamps of the files with several names. Fanotify misses a write through a name
     /// outside the roots.
-    pub(super) fn hint_linked_files(&mut self, is_urgent: bool) {
-        if is_urgent || self.names.len() <= MAX_POLLED_LINKS || self.links_hinted_at.elapsed() >= LINK_PERIOD {
-            self.links_hinted_at = Instant::now();
+    pub(super) fn hint_linked_files(&mut self) {
+        if self.names.len() <= MAX_POLLED_LINKS {
             for path in self.names.values().map(|names| names.first.clone()).collect::<Vec<_>>() {
                 self.add_hint(path, Hint::Touched);
             }
+        }
+    }
+
+    /// Has the next round compare the stamps of the files that have lately changed without an event.
+    pub(super) fn hint_unannounced_files(&mut self) {
+        for path in self.unannounced.clone() {
+            self.add_hint(path, Hint::Touched);
         }
     }
 
@@ -187,7 +194,7 @@ impl Source {
         !self.unsent_links.is_empty() || !self.unsent_folders.is_empty()
     }
 
-    /// True if a call that is still in progress may explain a finding, or may change a followed file.
+    /// True if a call that is still in progress may explain a check's finding, or may change a followed file.
     pub(super) fn has_doubts(&self) -> bool {
         !self.suspects.is_empty() || self.followed.values().any(Followed::is_in_doubt)
     }
@@ -372,7 +379,7 @@ impl Source {
                 Some(entry) if entry.metadata.is_dir() || self.followed.contains_key(&child) => {
                     self.add_hint(child, Hint::Tree);
                 }
-                // Its own hint follows, and a second visit would clone or read it again.
+                // The child's own hint follows, and a second visit would clone or read it again.
                 Some(_) if self.hints.contains_key(&child) => {}
                 Some(entry) => self.visit_other(round, root, &child, &entry, Hint::Touched)?,
                 None => self.remove(round, root, &child)?,
@@ -468,7 +475,7 @@ impl Source {
         identity: Identity,
     ) -> Result<(), CopyError> {
         self.remove(round, root, path)?;
-        // The first name may have been below this one.
+        // The removal of `path` may have removed the file's first name below it.
         let Some(names) = self.names.get_mut(&identity) else {
             self.add_hint(path.to_owned(), Hint::Replaced);
             return Ok(());
@@ -507,7 +514,7 @@ impl Source {
             if names.further.remove(&name) {
                 continue;
             }
-            // The file is sent again under another name. A replay of the journal could not write to this one.
+            // The file is sent again under another name. A replay of the journal could not write to the removed name.
             for further in self.names.remove(&identity).into_iter().flat_map(|names| names.further) {
                 self.remove(round, root, &further)?;
                 self.add_hint(further, Hint::Replaced);

@@ -2,13 +2,17 @@
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::process::{Child, ChildStderr, Command, Stdio};
+use std::sync::{Mutex, mpsc};
 
 use super::file_systems::with_file_system;
+use super::ways::mount_overlay;
 use super::*;
 use crate::write_events::ways::MappedFile;
 
 /// Makes the test program a writer through a mapping of this file.
 const MAPPED_FILE: &str = "DUNLIN_TEST_MAPPED_FILE";
+/// A line that makes the mapper end its mapping, and keep the file open. The next line maps the file again.
+const UNMAP: &str = "unmap";
 
 /// A process whose first thread has ended. Another one writes each line of its input into a mapping.
 struct Mapper {
@@ -50,7 +54,9 @@ fn act_as_mapper() {
 
     let Some(path) = std::env::var_os(MAPPED_FILE) else { return };
     let writer = thread::spawn(move || {
-        let mut mapped = MappedFile::new(&File::options().read(true).write(true).open(path).unwrap());
+        let open = || File::options().read(true).write(true).open(&path).unwrap();
+        let mut mapped = Some(MappedFile::new(&open()));
+        let mut file = None;
         // SAFETY: the handler makes one system call, and neither call takes a pointer to data.
         unsafe {
             libc::signal(libc::SIGUSR1, end_thread as *const () as libc::sighandler_t);
@@ -60,7 +66,12 @@ fn act_as_mapper() {
             thread::yield_now();
         }
         for line in io::stdin().lines().map(Result::unwrap) {
-            mapped.write(0, line.as_bytes());
+            if line == UNMAP {
+                file.get_or_insert_with(open);
+                mapped = None;
+            } else {
+                mapped.get_or_insert_with(|| MappedFile::new(file.as_ref().unwrap())).write(0, line.as_bytes());
+            }
             eprintln!("{line}");
         }
     });
@@ -93,6 +104,103 @@ fn cut_has_a_mapped_write_of_a_process_whose_first_thread_has_ended() {
 #[test]
 fn cut_has_a_mapped_write_of_a_process_outside_the_containers() {
     assert_copy_follows_mapper("cut_has_a_mapped_write_of_a_process_outside_the_containers", false);
+}
+
+/// Maps a file of an overlay's lower folder, so that the kernel copies it to `original/upper`.
+fn start_mapper_in_overlay(hosts: &Hosts) -> Mapper {
+    fs::create_dir(hosts.path("original/upper")).unwrap();
+    fs::create_dir(hosts.path("merged")).unwrap();
+    write_blocks(&hosts.path("merged/mapped"), 1);
+    mount_overlay(&hosts.path("merged"), &hosts.path("original"));
+    Mapper::start(&hosts.path("merged/mapped"))
+}
+
+fn assert_copy_follows_overlay(hosts: &Hosts, sender: &mut Sender, mapper: &mut Mapper) {
+    for text in ["has no event", "nor has this"] {
+        let_stamps_settle();
+        make_cut(sender);
+        mapper.write(text);
+        make_cut(sender);
+        hosts.group_copy.apply_journal();
+        assert!(fs::read(hosts.copy().join("upper/mapped")).unwrap().starts_with(text.as_bytes()), "{text}");
+    }
+}
+
+#[test]
+fn cut_has_a_mapped_write_of_a_container_through_an_overlay() {
+    for kind in ["ext4", "btrfs"] {
+        with_file_system("cut_has_a_mapped_write_of_a_container_through_an_overlay", kind, |hosts| {
+            let mut mapper = start_mapper_in_overlay(hosts);
+            let mut sender = hosts.connect_with(Idle(vec![mapper.child.id()]));
+            sender.wants_tail = true;
+            assert_copy_follows_overlay(hosts, &mut sender, &mut mapper);
+        });
+    }
+}
+
+#[test]
+fn cut_has_a_mapped_write_of_a_new_host_process_through_an_overlay() {
+    for kind in ["ext4", "btrfs"] {
+        with_file_system("cut_has_a_mapped_write_of_a_new_host_process_through_an_overlay", kind, |hosts| {
+            let mut sender = hosts.connect();
+            sender.ignores_host = false;
+            sender.wants_tail = true;
+            make_cut(&mut sender);
+            let mut mapper = start_mapper_in_overlay(hosts);
+            // Another cut would rely on the last scan for 5 s.
+            sender.is_awaited = true;
+            assert_copy_follows_overlay(hosts, &mut sender, &mut mapper);
+        });
+    }
+}
+
+/// A group without containers. It passes the waiting lines to a mapper when a hold ends, which is after the last round
+/// and before the scan of the host.
+struct EndOfHold {
+    mapper: Arc<Mutex<Mapper>>,
+    lines: mpsc::Receiver<&'static str>,
+}
+
+impl Writers for EndOfHold {
+    fn list(&mut self) -> io::Result<Vec<u32>> {
+        Ok(Vec::new())
+    }
+
+    fn list_running(&mut self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn hold(&mut self, _hold: Hold, _limit: Duration) -> io::Result<Option<Instant>> {
+        Ok(Some(Instant::now()))
+    }
+
+    fn release(&mut self) -> bool {
+        for line in self.lines.try_iter() {
+            self.mapper.lock().unwrap().write(line);
+        }
+        true
+    }
+}
+
+#[test]
+fn cut_has_the_last_write_of_a_mapping_that_begins_and_ends_between_two_scans() {
+    with_file_system("cut_has_the_last_write_of_a_mapping_that_begins_and_ends_between_two_scans", "btrfs", |hosts| {
+        write_blocks(&hosts.path("original/mapped"), 1);
+        let mapper = Arc::new(Mutex::new(Mapper::start(&hosts.path("original/mapped"))));
+        mapper.lock().unwrap().write(UNMAP);
+        let (at_end_of_hold, lines) = mpsc::channel();
+        let mut sender = hosts.connect_with(EndOfHold { mapper: Arc::clone(&mapper), lines });
+        sender.ignores_host = false;
+        make_cut(&mut sender);
+
+        mapper.lock().unwrap().write("maps the file, and makes its page dirty");
+        let_stamps_settle();
+        at_end_of_hold.send("changes the stamp only behind a guard").unwrap();
+        at_end_of_hold.send(UNMAP).unwrap();
+        assert!(!make_cut(&mut sender).is_empty);
+        make_cut(&mut sender);
+        hosts.assert_same();
+    });
 }
 
 #[test]

@@ -18,17 +18,14 @@ type Writer = Box<dyn FnMut(&[u8])>;
 /// A name, and a function that prepares a writer for a file.
 type Way = (&'static str, fn(&Place) -> Writer);
 
-/// Each cut finds these.
-const VISIBLE: [Way; 5] = [
+const WAYS: [Way; 10] = [
     ("a file that is only registered in io_uring", by_registered_file),
     ("a read into a mapping", by_read_into_mapping),
     ("/proc/PID/mem", by_memory_file),
     ("process_vm_writev", by_process_vm_writev),
     ("a write through an overlay", by_overlay),
-];
-
-/// Only write events reveal these.
-const TRACED: [Way; 4] = [
+    ("a mapping that ends at once", by_brief_mapping),
+    // Without write events, only the sweep finds the following ways.
     ("a loop device", by_loop_device),
     ("a handle of a file that is not cached", by_handle),
     ("libaio in a thread with its own descriptors", by_thread_with_own_descriptors),
@@ -88,19 +85,24 @@ fn by_process_vm_writev(place: &Place) -> Writer {
     })
 }
 
-/// Mounts an overlay whose upper folder holds the file, and opens the file through it.
-fn open_in_overlay(place: &Place) -> File {
-    fs::create_dir(&place.outside).unwrap();
-    fs::create_dir(place.folder.join("work")).unwrap();
-    let lower = place.outside.display();
-    let folder = place.folder.display();
+fn by_brief_mapping(place: &Place) -> Writer {
+    let file = open(&place.file);
+    Box::new(move |data| ways::by_mmap(&file, 0, data))
+}
+
+/// Covers the folder `target` with an overlay whose writes go to `upper` in `folder`.
+pub(super) fn mount_overlay(target: &Path, folder: &Path) {
+    fs::create_dir(folder.join("work")).unwrap();
+    let lower = target.display();
+    let folder = folder.display();
     let options = CString::new(format!("lowerdir={lower},upperdir={folder}/upper,workdir={folder}/work")).unwrap();
-    rustix::mount::mount("overlay", &place.outside, "overlay", MountFlags::empty(), options.as_c_str()).unwrap();
-    open(&place.outside.join("table"))
+    rustix::mount::mount("overlay", target, "overlay", MountFlags::empty(), options.as_c_str()).unwrap();
 }
 
 fn by_overlay(place: &Place) -> Writer {
-    let file = open_in_overlay(place);
+    fs::create_dir(&place.outside).unwrap();
+    mount_overlay(&place.outside, &place.folder);
+    let file = open(&place.outside.join("table"));
     Box::new(move |data| file.write_all_at(data, 0).unwrap())
 }
 
@@ -167,16 +169,21 @@ fn by_thread_with_own_descriptors(place: &Place) -> Writer {
 fn by_new_outside_name(place: &Place) -> Writer {
     let file = place.file.clone();
     let outside = place.outside.clone();
-    Box::new(move |data| {
-        fs::hard_link(&file, &outside).unwrap();
-        open(&outside).write_all_at(data, 0).unwrap();
-        fs::remove_file(&outside).unwrap();
-    })
+    Box::new(move |data| write_through_new_name(&file, &outside, data))
+}
+
+fn write_through_new_name(file: &Path, name: &Path, data: &[u8]) {
+    fs::hard_link(file, name).unwrap();
+    open(name).write_all_at(data, 0).unwrap();
+    fs::remove_file(name).unwrap();
 }
 
 /// Writes in each way to a file whose stamp has settled. Returns the ways whose write the next cut lacks.
-fn list_missed(hosts: &mut Hosts, ways: &[Way], has_events: bool) -> Vec<&'static str> {
+fn list_missed(hosts: &mut Hosts, has_events: bool) -> Vec<&'static str> {
     let original = hosts.path("original");
+    // No hard link leaves a Btrfs subvolume, so the root becomes a plain folder.
+    fs::remove_dir(&original).unwrap();
+    fs::create_dir(&original).unwrap();
     let events = has_events.then(|| DiskWatch::start(std::iter::once(original.as_path())).unwrap());
     let mut sender = hosts.connect_with(Idle(vec![std::process::id()]));
     sender.max_compared = 0;
@@ -186,7 +193,7 @@ fn list_missed(hosts: &mut Hosts, ways: &[Way], has_events: bool) -> Vec<&'stati
     }
 
     let mut missed = Vec::new();
-    for (number, (name, prepare)) in ways.iter().enumerate() {
+    for (number, (name, prepare)) in WAYS.iter().enumerate() {
         let folder = original.join(number.to_string());
         let outside = hosts.path(&format!("outside{number}"));
         let place = Place { disk: hosts.path(""), file: folder.join("upper/table"), folder, outside };
@@ -214,11 +221,11 @@ fn list_missed(hosts: &mut Hosts, ways: &[Way], has_events: bool) -> Vec<&'stati
     missed
 }
 
-fn assert_copied(test: &str, kinds: &[&str], ways: &[Way], has_events: bool) {
+fn assert_copied(test: &str, kinds: &[&str], has_events: bool) {
     let mut missed = Vec::new();
     for kind in kinds {
         with_file_system(test, kind, |hosts| {
-            missed.extend(list_missed(hosts, ways, has_events).into_iter().map(|way| format!("{way} on {kind}")));
+            missed.extend(list_missed(hosts, has_events).into_iter().map(|way| format!("{way} on {kind}")));
         });
     }
     assert!(missed.is_empty(), "{missed:#?}");
@@ -226,11 +233,66 @@ fn assert_copied(test: &str, kinds: &[&str], ways: &[Way], has_events: bool) {
 
 #[test]
 fn cut_with_write_events_has_each_unusual_write() {
-    let ways = [&VISIBLE[..], &TRACED[..]].concat();
-    assert_copied("cut_with_write_events_has_each_unusual_write", &["ext4", "xfs"], &ways, true);
+    assert_copied("cut_with_write_events_has_each_unusual_write", &["ext4", "xfs"], true);
 }
 
 #[test]
-fn cut_without_write_events_has_each_visible_write() {
-    assert_copied("cut_without_write_events_has_each_visible_write", &["ext4", "btrfs", "tmpfs"], &VISIBLE, false);
+fn cut_without_write_events_has_each_unusual_write() {
+    assert_copied("cut_without_write_events_has_each_unusual_write", &["ext4", "btrfs", "tmpfs"], false);
+}
+
+/// Copies more files than one slice of the sweep compares, and then changes each without an event.
+fn change_many_files_unannounced(hosts: &mut Hosts) -> Sender {
+    let folders = ["original/a", "original/a/b", "original/c"].map(|folder| hosts.path(folder));
+    let files = Vec::from_iter(folders.iter().flat_map(|it| (0..20).map(move |number| it.join(number.to_string()))));
+    for file in &files {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "old").unwrap();
+    }
+    let_stamps_settle();
+    let mut sender = hosts.connect();
+    sender.distrust_write_events();
+    sender.min_slice = 7;
+    make_cut(&mut sender);
+
+    for file in &files {
+        write_through_new_name(file, &hosts.path("outside"), b"new");
+    }
+    sender
+}
+
+#[test]
+fn cut_counts_as_older_than_each_write_that_the_sweep_has_not_reached() {
+    with_file_system("cut_counts_as_older_than_each_write_that_the_sweep_has_not_reached", "ext4", |hosts| {
+        let mut sender = change_many_files_unannounced(hosts);
+        let written_at = Instant::now();
+        assert!((0..20).any(|_| make_cut(&mut sender).moment > Some(written_at)), "the sweep does not end its pass");
+        hosts.assert_same();
+    });
+}
+
+#[test]
+fn awaited_cut_sweeps_all_files() {
+    with_file_system("awaited_cut_sweeps_all_files", "ext4", |hosts| {
+        let mut sender = change_many_files_unannounced(hosts);
+        let asked_at = Instant::now();
+        sender.is_awaited = true;
+        assert!(make_cut(&mut sender).moment > Some(asked_at));
+        hosts.assert_same();
+    });
+}
+
+#[test]
+fn file_that_has_changed_without_an_event_does_not_wait_for_the_next_pass() {
+    with_file_system("file_that_has_changed_without_an_event_does_not_wait_for_the_next_pass", "ext4", |hosts| {
+        let mut sender = change_many_files_unannounced(hosts);
+        sender.settling = Duration::from_hours(1);
+        sender.is_awaited = true;
+        make_cut(&mut sender);
+        for file in ["original/a/0", "original/c/0"] {
+            write_through_new_name(&hosts.path(file), &hosts.path("outside"), b"newer");
+        }
+        make_cut(&mut sender);
+        hosts.assert_same();
+    });
 }
