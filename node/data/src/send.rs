@@ -82,6 +82,7 @@ pub(crate) enum Omission {
     WriteEvents,
     Mappings,
     Guards,
+    RunTimes,
 }
 
 fn read_clock(clock: libc::clockid_t) -> Duration {

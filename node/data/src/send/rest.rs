@@ -70,7 +70,7 @@ pub(super) struct Rest {
     pub(super) witness: Witness,
     /// The small mapped files, with their blocks from before the round.
     mapped: BTreeMap<Unseen, Vec<Block>>,
-    /// The entries that the round has looked at. None if they include each file that a writer may be closing.
+    /// The entries that the round has looked at. None if the round has covered each file that is being closed.
     inspected: Option<BTreeSet<Inode>>,
 }
 
@@ -94,7 +94,7 @@ impl Source {
         Ok(since.follows(&entry) && read == Some(stamp_of(&entry)))
     }
 
-    /// True if the entries that a round has looked at have not changed since its start. After a walk, that is all.
+    /// True if the entries that a round has looked at have not changed since `since`. A walk has looked at all.
     fn has_round_rested(&mut self, since: Tick, has_walked: bool) -> Result<bool, CopyError> {
         let root = self.open()?;
         let mut has_rested = true;
@@ -191,8 +191,8 @@ impl Sender {
 
     fn has_halted(&mut self, times: &RunTimes) -> Result<bool, CopyError> {
         #[cfg(test)]
-        if self.omission == Some(super::Omission::SecondLook) {
-            return Ok(true);
+        if self.omission == Some(super::Omission::RunTimes) {
+            return self.has_no_events();
         }
         Ok(times.have_stood_still() && times.covers(&self.list_halted()) && self.has_no_events()?)
     }
@@ -275,7 +275,8 @@ impl Sender {
         files.into_iter().map(hash).collect::<Result<_, _>>().map(Some)
     }
 
-    /// True if the round has read each small mapped file as that was before it. The clones must have been sent.
+    /// True if the round has sent each small mapped file as it was before the round.
+    /// The clones must have been sent.
     pub(super) fn have_mappings_rested(&mut self, rest: &Rest) -> bool {
         let mut have_rested = true;
         for (Unseen { root, path, .. }, blocks) in &rest.mapped {

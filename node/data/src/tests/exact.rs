@@ -33,6 +33,8 @@ struct Process {
     has_bystander: bool,
     /// True if it runs outside the containers, so that the sender has to find it, and no hold restrains it.
     is_foreign: bool,
+    /// True if some grants are for writes through mappings alone.
+    has_mapped_bursts: bool,
     throttling: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
@@ -65,6 +67,7 @@ impl Process {
             is_restless: false,
             has_bystander: false,
             is_foreign: false,
+            has_mapped_bursts: false,
             throttling: None,
         }
     }
@@ -93,6 +96,9 @@ impl Process {
         // A slow writer would never rest again.
         if rustix::io::ioctl_fionread(&*steps)? > most as u64 {
             return Ok(());
+        }
+        if self.has_mapped_bursts && self.rng.random_ratio(1, 3) {
+            return steps.write_all(&[writer::MAPPED_BURST]);
         }
         steps.write_all(&vec![0; self.rng.random_range(0..most)])
     }

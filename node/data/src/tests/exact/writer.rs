@@ -8,6 +8,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::time::Duration;
 
 use dunlin_gossip::hash::{hash64, mix};
 use rand::{RngExt as _, SeedableRng as _};
@@ -23,6 +24,8 @@ pub(super) const FOLDERS: [&str; 3] = ["d", "e", "f"];
 const CYCLE: usize = 400;
 const MAPPING_STEPS: usize = 40;
 const DIRECT_STEPS: usize = 200;
+/// A byte of the standard input that asks for a few writes through mappings, with short sleeps between them.
+pub(super) const MAPPED_BURST: u8 = 1;
 const PAGE_WORDS: usize = ALIGNMENT / 8;
 /// Files have about this many pages, which is several blocks.
 const PAGES: usize = 24;
@@ -134,8 +137,13 @@ pub(super) fn run(folder: &Path, has_tail: bool) {
         digests: BTreeMap::new(),
         reshapes: Reshape::list_supported(),
     };
-    while rustix::io::retry_on_intr(|| rustix::io::read(io::stdin(), &mut [0])) == Ok(1) {
-        writer.step();
+    let mut request = [0];
+    while rustix::io::retry_on_intr(|| rustix::io::read(io::stdin(), &mut request)) == Ok(1) {
+        if request == [MAPPED_BURST] {
+            writer.write_mapped_burst();
+        } else {
+            writer.step();
+        }
         if has_tail {
             writer.advance_phase();
         }
@@ -237,6 +245,18 @@ impl Writer {
                 self.write(&name, number, &mut kept);
                 self.files.get_mut(&number).unwrap().1 = kept;
             }
+        }
+    }
+
+    /// Changes each mapped file twice. None of those writes sends an event.
+    fn write_mapped_burst(&mut self) {
+        let mapped = self.files.iter().filter(|(_, (_, held))| matches!(held, Held::Mapped(..)));
+        let numbers: Vec<u64> = mapped.map(|(number, _)| *number).collect();
+        for number in numbers.repeat(2) {
+            let mut kept = std::mem::replace(&mut self.files.get_mut(&number).unwrap().1, Held::Not);
+            self.write("", number, &mut kept);
+            self.files.get_mut(&number).unwrap().1 = kept;
+            std::thread::park_timeout(Duration::from_micros(200));
         }
     }
 
