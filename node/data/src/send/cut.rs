@@ -50,6 +50,8 @@ pub enum Hindrance {
     Containers,
     /// This process outside the containers has a file of the data open for writing. No hold restrains it.
     ForeignWriter(u32),
+    /// This file keeps changing without an event, as by a loop device. No hold restrains its writer.
+    SilentWriter(PathBuf),
 }
 
 /// The result of an attempt to make a cut.
@@ -71,6 +73,8 @@ pub struct CutOutcome {
     pub throttled_for: Duration,
     /// The time that it took to read and send the clones of files after the last round.
     pub clones_took: Duration,
+    /// The time that it took to compare the stamps of all files after the proof.
+    pub pass_took: Duration,
     /// The large file for which the last round was too short, if there is one.
     pub unfinished: Option<PathBuf>,
     /// Why the receiver could not save its last point of history.
@@ -117,6 +121,7 @@ impl Sender {
             outcome.moment = Some(scanned_at.map_or(began, |at| at.min(began)));
         } else {
             self.seek_proof(have_calls_ended, &mut outcome)?;
+            self.check_silent_writers(&mut outcome)?;
         }
         self.report_freezes()?;
 
@@ -217,9 +222,7 @@ impl Sender {
         if have_calls_ended {
             self.seek_proof_without_freeze(outcome)?;
         }
-        let is_overdue =
-            self.failures.is_some_and(|(since, count)| count >= MIN_TRIES && since.elapsed() >= self.patience);
-        if outcome.is_decided() || !is_overdue {
+        if outcome.is_decided() || !self.is_overdue() {
             return Ok(());
         }
 
@@ -228,7 +231,38 @@ impl Sender {
             return self.freeze(FreezeCause::Restless, outcome);
         }
         let foreign_writer = self.list_foreign_writers().pop_first();
-        outcome.hindrance = Some(foreign_writer.map_or(Hindrance::Containers, Hindrance::ForeignWriter));
+        outcome.hindrance = Some(match (foreign_writer, self.find_unannounced_file()) {
+            (Some(pid), _) => Hindrance::ForeignWriter(pid),
+            (None, Some(path)) => Hindrance::SilentWriter(path),
+            (None, None) => Hindrance::Containers,
+        });
+        Ok(())
+    }
+
+    /// True if cuts have failed for longer than [`Self::patience`].
+    fn is_overdue(&self) -> bool {
+        self.failures.is_some_and(|(since, count)| count >= MIN_TRIES && since.elapsed() >= self.patience)
+    }
+
+    /// Withdraws the proof of a cut that has one write without an event, and may lack another.
+    fn check_silent_writers(&mut self, outcome: &mut CutOutcome) -> Result<(), CopyError> {
+        if outcome.proof.is_none() || !self.needs_whole_pass() {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let is_confirmed = self.confirm_by_sweep()?;
+        outcome.pass_took = began.elapsed();
+        if is_confirmed {
+            return Ok(());
+        }
+
+        outcome.proof = None;
+        outcome.moment = None;
+        if !outcome.frozen_for.is_zero() {
+            self.freeze_spoilt_at = Some(began);
+        } else if self.is_overdue() {
+            outcome.hindrance = self.find_unannounced_file().map(Hindrance::SilentWriter);
+        }
         Ok(())
     }
 

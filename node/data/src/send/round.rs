@@ -193,6 +193,9 @@ pub(super) fn distribute(events: Option<Events>, sources: &mut [Source]) {
     let Events { named, files, has_overflowed, .. } =
         events.unwrap_or_else(|| Events { has_overflowed: true, ..Events::default() });
     for (root, path, hint) in named {
+        if hint >= Hint::Written {
+            sources[root].unannounced.remove(&path);
+        }
         sources[root].add_hint(path, hint);
     }
     let inodes: BTreeSet<Inode> = files.keys().copied().collect();

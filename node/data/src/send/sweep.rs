@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use super::Sender;
-use super::index::Copied;
 use super::open_files::OpenFiles;
 use super::rest::Tick;
 use super::round::distribute;
@@ -22,8 +22,9 @@ use crate::wire::Shape;
 /// Each slice compares this many entries, or more if a pass would otherwise take longer than `PERIOD`.
 pub(super) const MIN_SLICE: usize = 4_096;
 const PERIOD: Duration = Duration::from_secs(15);
-/// A slice takes one part in this many of the time since the last slice, and `MAX_SLICE_TIME` at most.
+/// The slices of all large groups of a host together take one part in this many of the time.
 const TIME_SHARE: u32 = 20;
+/// The longest time by which a slice delays its cut.
 const MAX_SLICE_TIME: Duration = Duration::from_secs(1);
 /// The time limit applies only after this many entries, so that each slice makes progress.
 const UNTIMED_ENTRIES: usize = 128;
@@ -33,6 +34,9 @@ const AWAITED_TIME: Duration = Duration::from_secs(2);
 const MAX_AGE: Duration = Duration::from_secs(30);
 /// The most files of a root that each round looks at because they have changed without an event.
 const MAX_UNANNOUNCED: usize = 1_024;
+
+/// Each sweep that needs several slices for a pass holds a clone, so the clones count the sweeps that share the time.
+static LARGE_SWEEPS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 /// The entry after which a slice begins. Positions are ordered as the sweep reaches them.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,13 +50,14 @@ struct Position {
 /// The limits of the slices of one cut.
 struct Allowance {
     entries: usize,
-    deadline: Instant,
+    deadline: Option<Instant>,
     used: usize,
 }
 
 impl Allowance {
     fn is_spent(&self) -> bool {
-        self.used >= self.entries || (self.used >= UNTIMED_ENTRIES && Instant::now() >= self.deadline)
+        self.used >= self.entries
+            || (self.used >= UNTIMED_ENTRIES && self.deadline.is_some_and(|at| at <= Instant::now()))
     }
 }
 
@@ -68,6 +73,10 @@ pub(super) struct Sweep {
     /// True if an attempt at the awaited cut has had the time for a whole pass. Further attempts get usual slices.
     has_hurried: bool,
     has_warned: bool,
+    /// True if the changes since the last cut may include one that only the sweep has found.
+    has_unannounced_change: bool,
+    /// A clone of `LARGE_SWEEPS`, while this sweep is one of them.
+    time_share: Option<Arc<()>>,
     /// The moment of the last cut.
     cut_at: Instant,
     /// The time that the last cut counts as.
@@ -84,6 +93,8 @@ impl Sweep {
             is_active: false,
             has_hurried: false,
             has_warned: false,
+            has_unannounced_change: false,
+            time_share: None,
             cut_at: now,
             cut_date: now,
         }
@@ -116,6 +127,7 @@ impl Sweep {
         }
 
         self.has_hurried = false;
+        self.has_unannounced_change = false;
         self.cut_at = moment;
         self.cut_date = date;
         date
@@ -158,11 +170,14 @@ impl Source {
         Ok(changed)
     }
 
-    /// Forgets the unannounced files whose next write is sure to change their stamp, so that the sweep finds it.
-    fn forget_settled_files(&mut self) {
+    /// Forgets each unannounced file whose next write is sure to change its stamp, or whose writer a scan has found.
+    fn forget_settled_files(&mut self, open_files: &OpenFiles) {
         let may_settle = self.file_system.has_reliable_stamps();
-        let is_unsettled = |copied: &Copied| may_settle && !copied.is_settled;
-        self.unannounced.retain(|path| self.deferred.contains(path) || self.index.get(path).is_some_and(is_unsettled));
+        self.unannounced.retain(|path| {
+            let Some(copied) = self.index.get(path) else { return false };
+            let is_unsettled = self.deferred.contains(path) || (may_settle && !copied.is_settled);
+            is_unsettled && !open_files.access.contains_key(&copied.inode)
+        });
     }
 }
 
@@ -170,7 +185,11 @@ impl Sender {
     /// Compares the next slice, and adds a hint for each file that has changed. Returns false if there is none.
     /// `scanned_at` is a time before the last collection of write events.
     pub(super) fn sweep(&mut self, scanned_at: Instant) -> Result<bool, CopyError> {
-        self.sources.iter_mut().for_each(Source::forget_settled_files);
+        for source in &mut self.sources {
+            self.sweep.has_unannounced_change |= !source.unannounced.is_empty();
+            source.forget_settled_files(&self.open_files);
+        }
+
         let began = Instant::now();
         if self.tracker.is_none() {
             self.sweep.blind_at = began;
@@ -180,21 +199,12 @@ impl Sender {
         if !self.sweep.is_active {
             let one_pass_back = Position { pass: self.sweep.position.pass - 1, ..self.sweep.position.clone() };
             self.sweep.slices = [(one_pass_back, scanned_at)].into();
+            self.sweep.time_share = None;
             return Ok(false);
         }
 
-        let mut allowance = self.plan_slices(began);
-        let mut changed = Vec::new();
-        while !allowance.is_spent() && self.sweep.covers_since() < began {
-            let mut position = self.sweep.position.clone();
-            let source = &self.sources[position.root];
-            let paths = source.sweep(&mut position, &mut allowance, &self.open_files)?;
-            changed.extend(paths.into_iter().filter(|it| !source.deferred.contains(it)).map(|it| (source.number, it)));
-            if position.root == self.sources.len() {
-                position = Position { pass: position.pass + 1, ..Position::default() };
-            }
-            self.sweep.advance(position, began);
-        }
+        let allowance = self.plan_slices(began);
+        let changed = self.compare_stamps(allowance, began)?;
 
         // The first pass lasts as long as the first copy of the data.
         if self.sweep.position.pass > 2 && self.sweep.covers_since() + MAX_AGE < began && !self.sweep.has_warned {
@@ -207,22 +217,59 @@ impl Sender {
                 "a pass over all files is slow, so the lag can hide writes that send no event"
             );
         }
-        self.hint_at_changed(changed)
+
+        let has_changed = !changed.is_empty();
+        self.hint_at_changed(changed)?;
+        Ok(has_changed)
+    }
+
+    /// True if a cut with a proof needs [`Self::confirm_by_sweep`].
+    pub(super) const fn needs_whole_pass(&self) -> bool {
+        self.sweep.is_active && self.sweep.has_unannounced_change
+    }
+
+    /// Compares all files after the proof of a cut. Returns false if another one has changed without an event, because
+    /// the cut may then have a writer's later change and lack its earlier one.
+    pub(super) fn confirm_by_sweep(&mut self) -> Result<bool, CopyError> {
+        let allowance = Allowance { entries: usize::MAX, deadline: None, used: 0 };
+        self.sweep.position = Position { pass: self.sweep.position.pass + 1, ..Position::default() };
+        let changed = self.compare_stamps(allowance, Instant::now())?;
+        Ok(!self.hint_at_changed(changed)?)
+    }
+
+    /// Continues the sweep until the allowance is spent, or each file has been compared since `began`. Returns the
+    /// changed files, each with its root.
+    fn compare_stamps(&mut self, mut allowance: Allowance, began: Instant) -> Result<Vec<(usize, PathBuf)>, CopyError> {
+        let mut changed = Vec::new();
+        while !allowance.is_spent() && self.sweep.covers_since() < began {
+            let mut position = self.sweep.position.clone();
+            let source = &self.sources[position.root];
+            let paths = source.sweep(&mut position, &mut allowance, &self.open_files)?;
+            changed.extend(paths.into_iter().filter(|it| !source.deferred.contains(it)).map(|it| (source.number, it)));
+            if position.root == self.sources.len() {
+                position = Position { pass: position.pass + 1, ..Position::default() };
+            }
+            self.sweep.advance(position, began);
+        }
+        Ok(changed)
     }
 
     fn plan_slices(&mut self, now: Instant) -> Allowance {
         if self.is_awaited && !std::mem::replace(&mut self.sweep.has_hurried, true) {
-            return Allowance { entries: usize::MAX, deadline: now + AWAITED_TIME, used: 0 };
+            return Allowance { entries: usize::MAX, deadline: Some(now + AWAITED_TIME), used: 0 };
         }
 
         let pause = self.sweep.slices.back().map_or(PERIOD, |(_, at)| now.saturating_duration_since(*at));
         let count: usize = self.sources.iter().map(|source| source.index.count_entries()).sum();
         let due = (count as f64 * pause.div_duration_f64(PERIOD)) as usize;
-        let deadline = now + (pause / TIME_SHARE).min(MAX_SLICE_TIME);
+        self.sweep.time_share = (count > MIN_SLICE).then(|| Arc::clone(&LARGE_SWEEPS));
+        let sharers = self.sweep.time_share.as_ref().map_or(1, |share| Arc::strong_count(share) as u32 - 1);
+        let deadline = Some(now + (pause / (TIME_SHARE * sharers)).min(MAX_SLICE_TIME));
         Allowance { entries: due.max(self.min_slice), deadline, used: 0 }
     }
 
-    /// Has the next round read these files, and records those that fanotify has not named. False if there is none.
+    /// Has the next round read these files, and records those that fanotify has not named as unannounced.
+    /// Returns true if one of them was not unannounced before.
     fn hint_at_changed(&mut self, changed: Vec<(usize, PathBuf)>) -> Result<bool, CopyError> {
         if changed.is_empty() {
             return Ok(false);
@@ -230,14 +277,26 @@ impl Sender {
 
         let roots: Vec<Entry> = self.sources.iter().map(Source::open).collect::<Result<_, _>>()?;
         distribute(self.drain_events(&roots), &mut self.sources);
+        let mut has_found = false;
         for (root, path) in changed {
             let source = &mut self.sources[root];
-            if !source.hints.contains_key(&path) && source.unannounced.len() < MAX_UNANNOUNCED {
-                source.unannounced.insert(path.clone());
+            let is_replaced = |folder: &Path| source.hints.get(folder).is_some_and(|hint| *hint > Hint::Touched);
+            let is_announced = source.hints.contains_key(&path) || path.ancestors().any(is_replaced);
+            if !is_announced && !source.unannounced.contains(&path) {
+                has_found = true;
+                if source.unannounced.len() < MAX_UNANNOUNCED {
+                    source.unannounced.insert(path.clone());
+                }
             }
             source.add_hint(path, Hint::Touched);
         }
-        Ok(true)
+        self.sweep.has_unannounced_change |= has_found;
+        Ok(has_found)
+    }
+
+    /// A file that has lately changed without an event.
+    pub(super) fn find_unannounced_file(&self) -> Option<PathBuf> {
+        self.sources.iter().find_map(|source| Some(source.path.join(source.unannounced.first()?)))
     }
 
     /// True if no unannounced file has changed since the last round has read it. No hold restrains their writers.

@@ -154,14 +154,11 @@ fn cut_has_a_mapped_write_of_a_new_host_process_through_an_overlay() {
     }
 }
 
-/// A group without containers. It passes the waiting lines to a mapper when a hold ends, which is after the last round
-/// and before the scan of the host.
-struct EndOfHold {
-    mapper: Arc<Mutex<Mapper>>,
-    lines: mpsc::Receiver<&'static str>,
-}
+/// A group without containers. It calls a function when a hold ends, which is after the last round and before the scan
+/// of the host.
+pub(super) struct EndOfHold<F>(pub(super) F);
 
-impl Writers for EndOfHold {
+impl<F: FnMut() + Send> Writers for EndOfHold<F> {
     fn list(&mut self) -> io::Result<Vec<u32>> {
         Ok(Vec::new())
     }
@@ -175,9 +172,7 @@ impl Writers for EndOfHold {
     }
 
     fn release(&mut self) -> bool {
-        for line in self.lines.try_iter() {
-            self.mapper.lock().unwrap().write(line);
-        }
+        (self.0)();
         true
     }
 }
@@ -188,8 +183,13 @@ fn cut_has_the_last_write_of_a_mapping_that_begins_and_ends_between_two_scans() 
         write_blocks(&hosts.path("original/mapped"), 1);
         let mapper = Arc::new(Mutex::new(Mapper::start(&hosts.path("original/mapped"))));
         mapper.lock().unwrap().write(UNMAP);
-        let (at_end_of_hold, lines) = mpsc::channel();
-        let mut sender = hosts.connect_with(EndOfHold { mapper: Arc::clone(&mapper), lines });
+        let (at_end_of_hold, lines) = mpsc::channel::<&str>();
+        let shared = Arc::clone(&mapper);
+        let mut sender = hosts.connect_with(EndOfHold(move || {
+            for line in lines.try_iter() {
+                shared.lock().unwrap().write(line);
+            }
+        }));
         sender.ignores_host = false;
         make_cut(&mut sender);
 

@@ -9,6 +9,7 @@ use std::sync::mpsc;
 use rustix::mount::MountFlags;
 
 use super::file_systems::with_file_system;
+use super::foreign::EndOfHold;
 use super::*;
 use crate::write_events::DiskWatch;
 use crate::write_events::ways::{self, ALIGNMENT, MappedFile};
@@ -241,22 +242,29 @@ fn cut_without_write_events_has_each_unusual_write() {
     assert_copied("cut_without_write_events_has_each_unusual_write", &["ext4", "btrfs", "tmpfs"], false);
 }
 
-/// Copies more files than one slice of the sweep compares, and then changes each without an event.
-fn change_many_files_unannounced(hosts: &mut Hosts) -> Sender {
+fn list_many_files(hosts: &Hosts) -> Vec<PathBuf> {
     let folders = ["original/a", "original/a/b", "original/c"].map(|folder| hosts.path(folder));
-    let files = Vec::from_iter(folders.iter().flat_map(|it| (0..20).map(move |number| it.join(number.to_string()))));
-    for file in &files {
+    folders.iter().flat_map(|folder| (0..20).map(move |number| folder.join(number.to_string()))).collect()
+}
+
+/// Copies more files than one slice of the sweep compares.
+fn copy_many_files(hosts: &mut Hosts, writers: impl Writers + 'static) -> Sender {
+    for file in list_many_files(hosts) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "old").unwrap();
     }
     let_stamps_settle();
-    let mut sender = hosts.connect();
+    let mut sender = hosts.connect_with(writers);
     sender.distrust_write_events();
     sender.min_slice = 7;
     make_cut(&mut sender);
+    sender
+}
 
-    for file in &files {
-        write_through_new_name(file, &hosts.path("outside"), b"new");
+fn change_many_files_unannounced(hosts: &mut Hosts) -> Sender {
+    let sender = copy_many_files(hosts, Idle(Vec::new()));
+    for file in list_many_files(hosts) {
+        write_through_new_name(&file, &hosts.path("outside"), b"new");
     }
     sender
 }
@@ -264,9 +272,50 @@ fn change_many_files_unannounced(hosts: &mut Hosts) -> Sender {
 #[test]
 fn cut_counts_as_older_than_each_write_that_the_sweep_has_not_reached() {
     with_file_system("cut_counts_as_older_than_each_write_that_the_sweep_has_not_reached", "ext4", |hosts| {
-        let mut sender = change_many_files_unannounced(hosts);
+        let mut sender = copy_many_files(hosts, Idle(Vec::new()));
+        write_through_new_name(&hosts.path("original/c/9"), &hosts.path("outside"), b"new");
         let written_at = Instant::now();
+        // A cut without changes counts as old as its scan of the host, which only a cut with changes would renew.
+        fs::write(hosts.path("original/announced"), "").unwrap();
         assert!((0..20).any(|_| make_cut(&mut sender).moment > Some(written_at)), "the sweep does not end its pass");
+        hosts.assert_same();
+    });
+}
+
+#[test]
+fn cut_with_one_unannounced_write_has_all_earlier_ones() {
+    with_file_system("cut_with_one_unannounced_write_has_all_earlier_ones", "ext4", |hosts| {
+        let mut sender = change_many_files_unannounced(hosts);
+        make_cut(&mut sender);
+        hosts.assert_same();
+    });
+}
+
+#[test]
+fn silent_writer_is_the_hindrance_until_it_stops() {
+    with_file_system("silent_writer_is_the_hindrance_until_it_stops", "ext4", |hosts| {
+        let outside = hosts.path("outside");
+        let (at_end_of_hold, files) = mpsc::channel::<PathBuf>();
+        let write_next = move || {
+            if let Ok(file) = files.try_recv() {
+                write_through_new_name(&file, &outside, b"new");
+            }
+        };
+        let mut sender = copy_many_files(hosts, EndOfHold(write_next));
+        sender.patience = Duration::ZERO;
+        write_through_new_name(&hosts.path("original/c/0"), &hosts.path("outside"), b"new");
+        // The awaited cut's whole pass finds the first write.
+        sender.is_awaited = true;
+
+        let hindrance = list_many_files(hosts).into_iter().take(20).find_map(|file| {
+            at_end_of_hold.send(file).unwrap();
+            let outcome = sender.cut().unwrap();
+            assert_eq!(outcome.moment, None);
+            outcome.hindrance
+        });
+        std::assert_matches!(hindrance, Some(Hindrance::SilentWriter(path)) if path.is_file());
+
+        make_cut(&mut sender);
         hosts.assert_same();
     });
 }
@@ -274,7 +323,8 @@ fn cut_counts_as_older_than_each_write_that_the_sweep_has_not_reached() {
 #[test]
 fn awaited_cut_sweeps_all_files() {
     with_file_system("awaited_cut_sweeps_all_files", "ext4", |hosts| {
-        let mut sender = change_many_files_unannounced(hosts);
+        let mut sender = copy_many_files(hosts, Idle(Vec::new()));
+        write_through_new_name(&hosts.path("original/c/9"), &hosts.path("outside"), b"new");
         let asked_at = Instant::now();
         sender.is_awaited = true;
         assert!(make_cut(&mut sender).moment > Some(asked_at));

@@ -37,6 +37,9 @@ const THROTTLE_SHARE: u32 = 20;
 const IDLE_SHARE: u32 = 50;
 /// The pause after reading clones is this many times as long as the reading, because they come from the disk.
 const CLONE_PAUSE: u32 = 2;
+/// The pause after a pass over all files is this many times as long as the pass.
+const PASS_PAUSE: u32 = 9;
+const MAX_PASS_PAUSE: Duration = Duration::from_secs(20);
 /// The core hears of a cut this often, unless something has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// The cuts that may stall in a row before the core hears of it.
@@ -387,6 +390,7 @@ impl Cutter {
             earliest = earliest.max(began + (began.elapsed() * IDLE_SHARE).min(2 * IDLE_INTERVAL));
         }
         earliest = earliest.max(Instant::now() + (cut.clones_took * CLONE_PAUSE).min(2 * IDLE_INTERVAL));
+        earliest = earliest.max(Instant::now() + (cut.pass_took * PASS_PAUSE).min(MAX_PASS_PAUSE));
         let latest = if cut.is_empty { earliest.max(began + IDLE_INTERVAL) } else { earliest };
         self.report(cut);
         if let Some(beyond) = self.failed.checked_sub(MAX_FAILED) {

@@ -95,6 +95,9 @@ impl PausePolicy {
             Hindrance::Containers => {
                 "its writes never pause; `x-dunlin: {copy_pause: 10s}` on its service allows a freeze".to_owned()
             }
+            Hindrance::SilentWriter(path) => format!(
+                "{path:?} keeps changing, as by a loop device or an NFS server; stop that, or move the file elsewhere"
+            ),
             Hindrance::ForeignWriter(pid) => {
                 let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
                 format!(
