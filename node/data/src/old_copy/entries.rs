@@ -45,7 +45,9 @@ pub(super) fn close(place: &Path, noted_at: SystemTime) -> Result<(), CopyError>
         let Some(entry) = root.find(Path::new(&name), place)? else { continue };
         // A rename would hide an edit that has left the time of the content alone.
         let hides_edit = changed_at(&entry) > noted_at && entry.metadata.modified().at(place)? <= noted_at;
-        if (entry.metadata.is_file() || entry.metadata.is_dir()) && is_data(&name) && !hides_edit {
+        // A later file is no old data, and stays where its writer and the problem about it look for it.
+        let is_later = entry.metadata.created().is_ok_and(|created| created > noted_at);
+        if (entry.metadata.is_file() || entry.metadata.is_dir()) && is_data(&name) && !hides_edit && !is_later {
             names.push(name);
         }
     }
