@@ -61,7 +61,7 @@ const TERM: &str = "xterm";
 /// The error for an allocation that is not running.
 pub(crate) const NOT_RUNNING: &str = "its replica does not run there now; dunlin ps";
 /// The error for a command in a paused container.
-const PAUSED: &str = "its container is paused, because its host lacks the lease of its data; dunlin volume ls";
+const PAUSED: &str = "its container is paused, because its host reaches no majority; see `dunlin volume ls`";
 /// The error for an operation on a process.
 const NO_CONTAINER: &str = "it is a process of its host, and has no container";
 /// The error for a leased process without control groups: its keeper could not kill the command.

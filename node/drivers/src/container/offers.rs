@@ -277,6 +277,13 @@ fn prepare(offer: &Offer, root: &OfferedRoot, info: &SystemInfo, dirs: &AllocDir
             return Ok(CopiedRoot { name, since, is_protected, is_marked, labels, options, lineage, staging: inside });
         }
         // `--replace` would not help.
+        if !inside.exists() && !may_use && old_copy::find_note(&destination).is_some() {
+            return Err(permanent(format!(
+                "the old copy in its mount point {destination:?} has changed; remove the files that \
+                 `dunlin problems` names, or delete that copy as its note says"
+            ))
+            .into());
+        }
         if !offer.may_replace && !inside.exists() && !may_use {
             return Err(permanent(CopyError::OtherMount(destination)).into());
         }

@@ -63,7 +63,8 @@ fn describe_mount_point(place: &Path) -> String {
     let place = quoted(&place.to_string_lossy());
     format!(
         "Files that you put here reach no service; `dunlin problems` names them.\n\
-         Unless this is a project, its entries become links that lead nowhere, so that programs fail.\n\
+         The old files become links that lead nowhere, so that programs which still use them fail.\n\
+         They stay as they are if the folder has a Compose file, a Dockerfile or a Git checkout.\n\
          \n\
          First remove the links:     sudo find {place} -maxdepth 1 -lname '/proc/moved-by-dunlin/*' -delete\n\
          Then delete the old copy:   sudo rm -r {entries}  # and delete this note\n\
