@@ -145,8 +145,11 @@ pub(crate) fn may_stop_for_lease(world: &World, no: HostNo, process: &Process) -
 
 /// Checks that no process is paused while its host reaches a majority. Runs once a second.
 pub(crate) fn check_pauses(world: &mut World, no: HostNo) {
-    let has_paused = world.hosts[no as usize].processes.all.values().any(|it| it.runs() && it.is_paused);
-    if has_paused && !may_have_lost_lease(world, no) && world.is_managed(no) {
+    let host = &world.hosts[no as usize];
+    let has_paused = host.processes.all.values().any(|it| it.runs() && it.is_paused);
+    // No agent can end a pause while its driver loses the commands, and it repeats them only after a while.
+    let has_lost_commands = host.drops_commands_until > 0 && host.drops_commands_until + AFTERMATH > world.now;
+    if has_paused && !has_lost_commands && !may_have_lost_lease(world, no) && world.is_managed(no) {
         report(world, no, "paused", "has a paused process, although it reaches a majority");
     }
 }

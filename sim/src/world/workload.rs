@@ -2,7 +2,8 @@
 //! agent. A keeper kills or pauses its process when the lease expires by the host's clock.
 //!
 //! Most paused processes are fenced: they run on and write, and nobody outside their group hears of it. The others are
-//! frozen. The driver holds back the exit of a paused process until the core resumes or stops it.
+//! frozen. The driver holds back the success of a paused process until the core resumes or stops it. It reports any
+//! other exit at once, as a kill.
 //!
 //! A process's behaviour is encoded in its command line, so it is part of its revision, as for a real program.
 //! Difference from reality: a start is never half done.
@@ -173,8 +174,8 @@ pub(crate) struct Process {
     /// True if a pause fences it, and false if a pause freezes it.
     pub(crate) can_be_fenced: bool,
     pub(crate) is_paused: bool,
-    /// The exit that was due during a pause. Until the driver reports an exit, the stage stays `Running`.
-    pub(crate) held_exit: Option<Exit>,
+    /// True if it has exited with code 0 during a pause. Until the driver reports an exit, the stage stays `Running`.
+    pub(crate) is_success_held: bool,
     /// When its agent learnt that another node has its lease, by the host's clock.
     pub(crate) lost_at: Option<Instant>,
 }
@@ -192,7 +193,7 @@ impl Process {
 
     /// The kind of the writes that it makes now. None if it does not run, is frozen, or has exited during a pause.
     pub(crate) const fn write_kind(&self) -> Option<WriteKind> {
-        if !self.runs() || self.held_exit.is_some() {
+        if !self.runs() || self.is_success_held {
             None
         } else if !self.is_paused {
             Some(WriteKind::Acknowledged)
@@ -423,7 +424,7 @@ impl Processes {
             // A hash draws no random number, so the choice does not change the rest of a run.
             can_be_fenced: !mix(alloc.0, attempt.into()).is_multiple_of(FROZEN_ONE_IN),
             is_paused: false,
-            held_exit: None,
+            is_success_held: false,
             lost_at: None,
         };
         self.all.insert(alloc, process);
@@ -462,7 +463,7 @@ impl Processes {
                 Some((None, vec![effect]))
             }
             (ProcessStep::Resumed, _) => {
-                let end = process.held_exit.map(|exit| step_later(0, ProcessStep::End(exit)));
+                let end = process.is_success_held.then(|| step_later(0, ProcessStep::End(Exit::Code(0))));
                 Some((Some(DriverEvent::Paused { alloc, attempt, is_paused: false }), Vec::from_iter(end)))
             }
             (ProcessStep::Ready, _) => process.runs().then(|| (None, Vec::new())),
@@ -501,12 +502,16 @@ impl Processes {
                 }
                 Some((Some(DriverEvent::Started { alloc, attempt, instance: None }), later))
             }
+            // A process that has finished cannot crash any more.
+            (ProcessStep::End(Exit::Code(1..)), _) if process.is_success_held => None,
             // A takeover may yet set the writes of this run aside, and the run must not count as a success then.
-            (ProcessStep::End(exit @ Exit::Code(_)), Stage::Running { .. }) if process.is_paused => {
-                process.held_exit.get_or_insert(exit);
+            (ProcessStep::End(Exit::Code(0)), Stage::Running { .. }) if process.is_paused => {
+                process.is_success_held = true;
                 Some((None, Vec::new()))
             }
             (ProcessStep::End(exit), Stage::Starting | Stage::Running { .. }) => {
+                // The fence is the likely cause of a failure behind it.
+                let exit = if process.is_paused { Exit::Signal(9) } else { exit };
                 process.stage = Stage::Ended(exit);
                 Some((Some(DriverEvent::Exited { alloc, attempt, exit }), Vec::new()))
             }

@@ -5,11 +5,11 @@ use dunlin_gossip::model::{PointKind, VolumeName};
 
 use crate::check::node_view;
 use crate::scenario::DataOrder;
-use crate::search::story::{Crash, Cut, DiskState, Order, Start, Story};
+use crate::search::story::{Crash, Cut, DiskState, HostFault, Order, Start, Story, ms};
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::store::Version;
-use crate::world::workload::Process;
+use crate::world::workload::{Process, Stage, WriteKind};
 
 const DB: &str = r#"{name: db, on: [0],
     spec: {"constraints": [{"attribute": "volume._data", "op": "Equal", "value": "here"}]}}"#;
@@ -100,12 +100,35 @@ fn fenced_writes_are_set_aside_after_a_takeover() -> Result<(), String> {
     story.settle("130s", [])
 }
 
+/// The old home hears of the takeover, but its driver loses the commands to kill the process.
+#[test]
+fn old_data_stays_in_its_place_until_its_fenced_process_is_killed() -> Result<(), String> {
+    let story = start_armed(&[DB], true).cut(Cut::Clog, [0]);
+    let story = story.at("99s").inject(HostFault::LoseCommands(ms(40_000)), [0]).at("100s").heal([]);
+    let during = run_until(&story, "135s");
+    assert_eq!(find_on_home(&during, "db").write_kind(), Some(WriteKind::Fenced));
+    assert_eq!(read_last_write(&during, 0), read_last_fenced_write(&during));
+
+    let after = run_until(&story, "220s");
+    assert!(is_set_aside(&after, read_last_fenced_write(&after)));
+    story.settle("130s", [])
+}
+
+/// The home has no agent that could clear the process away.
+#[test]
+fn crash_behind_the_fence_counts_as_a_kill_at_once() {
+    let db = DB.replace("on: [0],", "on: [0], crash-after: 80s,");
+    let story = start_armed(&[&db], true).crash(Crash::Agents, [0]);
+    assert!(find_on_home(&run_until(&story, "79s"), "db").is_paused);
+    assert_eq!(find_on_home(&run_until(&story, "81s"), "db").stage, Stage::Ended(Exit::Signal(9)));
+}
+
 #[test]
 fn job_that_ends_behind_the_fence_is_done_once_its_home_resumes() -> Result<(), String> {
     let story = start_armed(&[DB, JOB], true).cut(Cut::Clog, [0, 1, 2]);
     let during = run_until(&story, "95s");
     let job = find_on_home(&during, "import");
-    assert_eq!(job.held_exit, Some(Exit::Code(0)));
+    assert!(job.is_success_held);
     assert!(!node_view::is_finished(during.ready_node(0).expect("it runs"), &job.replica));
 
     // A second run could not have ended by then.
@@ -124,7 +147,7 @@ fn job_that_ends_behind_the_fence_runs_again_after_a_takeover() -> Result<(), St
     for story in [cut_off, without_agent] {
         let during = run_until(&story, "95s");
         let job = find_on_home(&during, "import");
-        assert_eq!(job.held_exit, Some(Exit::Code(0)));
+        assert!(job.is_success_held);
 
         let story = story.at("100s").heal([]);
         assert!(!node_view::is_finished(run_until(&story, "130s").ready_node(2).expect("it runs"), &job.replica));
