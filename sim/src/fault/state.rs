@@ -1,8 +1,6 @@
 //! Records which faults the timeline has injected so far, and what each of them hit.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-use dunlin_core::contract::Input;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scenario::Step;
 use crate::world::net::HostNo;
@@ -19,8 +17,6 @@ pub(crate) struct Faults {
     pub(crate) script: Vec<Step>,
     /// How many keys were made for reinstalled hosts.
     pub(crate) keys: u32,
-    /// Inputs that had to wait for the end of the call that caused them.
-    pub(crate) inbox: VecDeque<(HostNo, u32, Input)>,
     /// Hosts whose disks were saved, in order. They are the next to crash.
     pub(super) saved: Vec<HostNo>,
     /// Crashed hosts, each with the time of its crash and the hosts that have detected it.

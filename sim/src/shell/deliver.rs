@@ -165,17 +165,8 @@ impl World {
 
     /// Defers an input to a later event, because a core must not get inputs while its outputs are being performed.
     fn feed_later(&mut self, no: HostNo, input: Input) {
-        self.faults.inbox.push_back((no, self.hosts[no as usize].boot, input));
-        self.queue.push(self.now + self.lag + 1_000, Event::Inbox);
-    }
-
-    /// Feeds the oldest deferred input to its agent.
-    pub(crate) fn feed_deferred(&mut self) {
-        if let Some((no, boot, input)) = self.faults.inbox.pop_front()
-            && self.hosts[no as usize].boot == boot
-        {
-            self.feed(no, input);
-        }
+        let event = Event::Deferred { host: no, boot: self.hosts[no as usize].boot, input: Box::new(input) };
+        self.queue.push(self.now + self.lag + 1_000, event);
     }
 
     fn sent(&mut self, no: HostNo, bytes: u64, kind: Kind) {
@@ -398,7 +389,13 @@ impl World {
         let Some(link) = self.net.links.get(number).filter(|link| link.cut == cut) else { return };
         let ends = link.ends;
         for to in ends {
-            self.link_lost(number, to, "timed out");
+            let reason = "timed out";
+            if self.hosts[to as usize].paused_until > self.now {
+                // The event waits in the agent's backlog.
+                self.queue.push(self.now, Event::LinkLost { link: number, to, reason });
+            } else {
+                self.link_lost(number, to, reason);
+            }
         }
     }
 

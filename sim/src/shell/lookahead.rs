@@ -71,8 +71,7 @@ impl World {
     /// Scouts the next events up to `until`, and starts the calls that they are certain to make.
     pub(super) fn look_ahead(&mut self, until: Nanos) {
         let Some(lookahead) = &mut self.lookahead else { return };
-        // A deferred input may reach its agent before the event that was queued for it.
-        if !lookahead.is_busy(self.now, self.work) || !self.faults.inbox.is_empty() {
+        if !lookahead.is_busy(self.now, self.work) {
             return;
         }
         let Some(first) = self.queue.next_at() else { return };

@@ -227,7 +227,11 @@ impl World {
                 self.update_window();
             }
             Event::ScaleTemporary { line, tries } => self.scale_temporary(line, tries),
-            Event::Inbox => self.feed_deferred(),
+            Event::Deferred { host, boot, input } => {
+                if self.hosts[host as usize].boot == boot {
+                    self.feed(host, *input);
+                }
+            }
             Event::WriteAgain { host, again } => self.write_again(host, again),
             Event::RemoveAgain { host, asked } => self.remove_again(host, asked),
             Event::JoinEnds { seed, newcomer } => self.end_join(seed, newcomer),
@@ -278,6 +282,7 @@ impl World {
         if !host.is_up() {
             return;
         }
+        debug_assert!(host.paused_until <= self.now, "the paused agent of host {no} gets {input:?}");
         let now = host.clock.local(self.now);
         let wall = host.clock.wall(self.now);
         let call = Call { now, wall, has_backlog: !host.backlog.is_empty(), input };

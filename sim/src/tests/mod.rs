@@ -2,6 +2,7 @@
 
 mod compose;
 mod determinism;
+mod false_alarms;
 #[cfg(debug_assertions)]
 mod planted_bugs;
 mod recorded;

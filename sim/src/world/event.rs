@@ -1,6 +1,6 @@
 //! All events of the simulated world, as one enum.
 
-use dunlin_core::contract::DriverEvent;
+use dunlin_core::contract::{DriverEvent, Input};
 use dunlin_gossip::contract::Frame;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
@@ -61,7 +61,7 @@ pub(crate) enum Event {
     /// A temporary service is due to be scaled up or down. `line` is its index in the scenario.
     ScaleTemporary { line: usize, tries: u32 },
     /// An input that was deferred until the end of a call.
-    Inbox,
+    Deferred { host: HostNo, boot: u32, input: Box<Input> },
     /// An agent may be free for the first event of its backlog.
     Turn { host: HostNo },
     /// An agent takes the next step of its work on data.
@@ -87,6 +87,7 @@ impl Event {
             | Self::Report { host, .. }
             | Self::DataTask { host, .. }
             | Self::Exposed { host, .. }
+            | Self::Deferred { host, .. }
             | Self::Adopt { host, .. } => Some(*host),
             Self::Packet { to, .. }
             | Self::Refused { to, .. }
@@ -103,7 +104,6 @@ impl Event {
             | Self::JoinEnds { .. }
             | Self::Step(_)
             | Self::ScaleTemporary { .. }
-            | Self::Inbox
             | Self::DataRound
             | Self::LoadRound
             | Self::RelayGapEnds
@@ -144,7 +144,7 @@ impl Event {
             Self::AgentStarts { host, power } => (13, pair(*host, *power), 0),
             Self::Step(index) => (14, *index as u64, 0),
             Self::Check => (15, 0, 0),
-            Self::Inbox => (16, 0, 0),
+            Self::Deferred { host, boot, .. } => (16, pair(*host, *boot), 0),
             Self::WriteAgain { host, .. } => (17, u64::from(*host), 0),
             Self::Turn { host } => (18, u64::from(*host), 0),
             Self::Released { link, to, cut } => (19, *link, pair(*to, *cut)),

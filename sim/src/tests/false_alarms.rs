@@ -1,0 +1,39 @@
+//! Scenarios in which dunlin does nothing wrong. A broken promise here points to the simulated world or to a checker.
+
+use crate::cli::{RunOptions, run_scenario};
+use crate::scenario::parse;
+
+fn assert_promises_hold(text: &str) -> Result<(), String> {
+    let scenario = parse("test", text)?;
+    let options = RunOptions { scenario: scenario.name.clone(), nodes: None, seeds: 1..=3, jobs: 1, json: true };
+    for outcome in run_scenario(scenario, &options)? {
+        assert_eq!(outcome.violations, []);
+    }
+    Ok(())
+}
+
+#[test]
+fn job_that_ends_while_its_agent_is_paused_does_not_time_out() -> Result<(), String> {
+    assert_promises_hold(
+        r#"
+name: paused-agent
+about: a job ends in time while its agent is paused and its links time out
+hosts: 3
+start: joined
+services:
+  - name: work
+    replicas: 3
+    finish-after: 1s
+    spec:
+      mode: {"Job": {"completions": 3, "parallelism": 3, "backoff_limit": 0, "timeout": {"secs": 4, "nanos": 0}}}
+      restart: {"condition": "OnFailure"}
+timeline:
+  - {at: 5s, deploy: }
+  - {at: 5500ms, partition: [0]}
+  - {at: 5500ms, pause: {hosts: 100%, time: 40s}}
+  - {at: 46s, heal: }
+settle: 60s
+end: 110s
+"#,
+    )
+}
