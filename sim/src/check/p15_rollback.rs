@@ -9,14 +9,17 @@ use crate::world::net::HostNo;
 
 const PROMISE: &str = "p15-rollback";
 
-/// Checks a write that a version of the stack is about to make. Only a deploy may bring a version to older data.
+/// Checks a write that a version of the stack is about to make, from the order of a rollback until the next deploy.
+/// In an ordinary update, a job of the old version may finish beside the new version.
 pub(crate) fn check_write(world: &mut World, no: HostNo, name: &VolumeName, version: u64) {
-    let Some(restored_in) = &world.data.restored_in else { return };
+    if world.data.rollback_in != Some(world.operator.versions) {
+        return;
+    }
     let last_write = world.store(no).places.get(name).map(|files| files.version);
     let Some(writer) = last_write.and_then(|write| world.data.writers.get(&write)).copied() else { return };
 
     let mut readers = vec![version];
-    let is_restored = restored_in.get(name) == Some(&world.operator.versions);
+    let is_restored = world.data.restored_in.get(name) == Some(&world.operator.versions);
     if is_restored {
         // Each other process is a client of this one.
         readers.extend(world.truth.runs.values().flatten().map(|run| run.version));

@@ -2,7 +2,7 @@
 //! is stopped before it is ready elsewhere. The second rule is counted at each process exit and enforced only by a
 //! scenario's limits, because another fault may have killed the replacement.
 
-use dunlin_gossip::model::ReplicaKey;
+use dunlin_gossip::model::{ReplicaKey, Slot};
 
 use super::{Broken, p5_rollouts};
 use crate::check::expected;
@@ -90,8 +90,9 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: R
     let is_job = node_view::service(node, &replica.service).is_some_and(|(_, service)| service.mode.job().is_some());
     let wants = node_view::wants(node, replica) && !is_over && !is_job;
     let is_elsewhere = world.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready && run.host != no);
-    // A replica with `partition: majority` cannot be ready elsewhere first.
-    if wants && !is_elsewhere && !ended.is_exclusive {
+    // A replica with `partition: majority` cannot be ready elsewhere first, and that of a global service never can.
+    let can_overlap = !ended.is_exclusive && !matches!(replica.slot, Slot::Node(_));
+    if wants && !is_elsewhere && can_overlap {
         world.truth.figures.drain_losses += 1;
         world.truth.figures.record_case(
             "drain-losses",

@@ -89,7 +89,10 @@ impl World {
             }
             DataOrder::PullPlug => return self.pull_plug(word, no),
             DataOrder::Flicker => return self.flicker(word, no),
-            DataOrder::RollBack => Vec::from_iter(self.rollback(at)),
+            DataOrder::RollBack => {
+                self.data.rollback_in = Some(self.operator.versions);
+                Vec::from_iter(self.rollback(at))
+            }
             DataOrder::Restore => Vec::from_iter(self.restoration(at, volume)),
             DataOrder::SetHome => volumes.into_iter().map(|volume| set_home(volume, node)).collect(),
             DataOrder::Repair => {

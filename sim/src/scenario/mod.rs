@@ -400,13 +400,6 @@ impl Scenario {
             )
         })
     }
-
-    /// True if an operator rolls the stack back with its data.
-    pub(crate) fn has_rollback(&self) -> bool {
-        self.timeline
-            .iter()
-            .any(|step| matches!(step.action, Action::Order { how: Order::Data(DataOrder::RollBack), .. }))
-    }
 }
 
 #[cfg(test)]

@@ -174,10 +174,8 @@ impl World {
                 p12_data::check_installation(self, no, &due);
                 let is_restore = due.iter().any(|(_, seal)| seal.origin == Origin::Restore);
                 self.data.failover.has_restored |= is_restore;
-                if let Some(restored_in) = &mut self.data.restored_in
-                    && is_restore
-                {
-                    restored_in.insert(name.clone(), self.operator.versions);
+                if is_restore {
+                    self.data.restored_in.insert(name.clone(), self.operator.versions);
                 }
                 self.faults.count_effect("install-data");
                 self.data.failover.installed.insert((no, name.clone()));

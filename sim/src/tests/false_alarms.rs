@@ -37,3 +37,51 @@ end: 110s
 "#,
     )
 }
+
+#[test]
+fn job_of_the_old_version_may_finish_during_an_update_before_a_rollback() -> Result<(), String> {
+    assert_promises_hold(
+        r#"
+name: update-before-rollback
+about: a scheduled dump of the old version still runs during an ordinary update, long before any rollback
+hosts: 3
+start: joined
+compose:
+  text: |
+    services:
+      db: {image: postgres, volumes: ["data:/var/lib/postgresql/data"]}
+      dump: {image: dump, volumes: ["data:/data"], x-dunlin: {schedule: {cron: "* * * * *"}}}
+    volumes: {data: }
+  processes:
+    dump: {finish-after: 20s}
+timeline:
+  - {at: 3s, deploy: }
+  - {at: 20s, protect: [0]}
+  - {at: 125s, deploy: }
+  - {at: 210s, roll-back-data: [0]}
+settle: 100s
+end: 320s
+"#,
+    )
+}
+
+#[test]
+fn replica_of_a_global_service_is_no_loss_of_a_drain() -> Result<(), String> {
+    assert_promises_hold(
+        "
+name: drain-with-global-service
+about: a drain stops the host's replica of a global service, which is no loss
+hosts: 4
+start: running
+compose:
+  text: |
+    services:
+      logs: {image: logs, deploy: {mode: global}}
+timeline:
+  - {at: 20s, drain: [0]}
+settle: 30s
+limits: {drain-losses: 0}
+end: 60s
+",
+    )
+}

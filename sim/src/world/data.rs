@@ -139,8 +139,10 @@ pub(crate) struct DataWorld {
     pub(crate) unheard: BTreeSet<Version>,
     /// The version of the stack that has made each write.
     pub(crate) writers: BTreeMap<Version, u64>,
-    /// The last deploy before each volume's last restore. None in a scenario without rollbacks.
-    pub(crate) restored_in: Option<BTreeMap<VolumeName, u64>>,
+    /// The last deploy before each volume's last restore.
+    pub(crate) restored_in: BTreeMap<VolumeName, u64>,
+    /// The last deploy before the last order of a rollback with data.
+    pub(crate) rollback_in: Option<u64>,
     pub(crate) failover: FailoverTruth,
 }
 
@@ -173,7 +175,8 @@ impl DataWorld {
             homes_elsewhere: BTreeMap::new(),
             unheard: BTreeSet::new(),
             writers: BTreeMap::new(),
-            restored_in: scenario.has_rollback().then(BTreeMap::new),
+            restored_in: BTreeMap::new(),
+            rollback_in: None,
             failover: FailoverTruth::default(),
         }
     }
