@@ -106,7 +106,7 @@ fn misdelivery(world: &World, network: &ServiceNetwork, host: &Host) -> Option<S
             }
         }
         let mut reached = known.iter().filter_map(|to| deliver(world, host, source, *to));
-        if let Some(wrong) = reached.find(|it| !network.connects(&from.service.service, &it.replica.service.service)) {
+        if let Some(wrong) = reached.find(|it| !network.connects(&from.service, &it.replica.service)) {
             return Some(format!("{from} on host {no} reaches {}, which is in none of its networks", wrong.replica));
         }
     }
@@ -167,7 +167,7 @@ fn gap(
     }
     for (source, sender) in containers(host) {
         let from = &sender.replica;
-        for (service, real) in ready.iter().filter(|(to, _)| network.connects(&from.service.service, &to.service)) {
+        for (service, real) in ready.iter().filter(|(to, _)| network.connects(&from.service, to)) {
             let targets = backends(rules, service);
             if !targets.iter().eq(real) {
                 let known = targets.len();

@@ -130,6 +130,26 @@ pub(crate) fn file(
     (services, counts)
 }
 
+/// The services of each numbered stack at this version.
+pub(crate) fn list_numbered_stacks(
+    scenario: &Scenario,
+    version: u64,
+) -> BTreeMap<StackName, BTreeMap<ServiceName, Service>> {
+    let mut stacks: BTreeMap<StackName, BTreeMap<ServiceName, Service>> = BTreeMap::new();
+    for line in scenario.services.iter().filter(|line| line.stacks.is_some()) {
+        let service = service(line, version, line.replicas.among(scenario.hosts));
+        for key in list_keys(line, scenario.hosts) {
+            stacks.entry(key.stack).or_default().insert(key.service, service.clone());
+        }
+    }
+    if let Some(network) = &scenario.service_network {
+        for services in stacks.values_mut() {
+            network.containerize(services);
+        }
+    }
+    stacks
+}
+
 /// The rollout policies of the services that do not use the default.
 pub(crate) fn policies(lines: &[ServiceLine], hosts: u32) -> BTreeMap<ServiceName, RolloutPolicy> {
     let policies = lines.iter().map(|line| (line, line.rollout_among(hosts)));

@@ -17,7 +17,9 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
-pub(crate) use self::file::{file, find_first_host, list_keys, policies, service, service_key, stack};
+pub(crate) use self::file::{
+    file, find_first_host, list_keys, list_numbered_stacks, policies, service, service_key, stack,
+};
 use crate::check::node_view::{rollout_order, taints};
 use crate::check::subjects::Subjects;
 use crate::check::{p2_unknown_kinds, p2_versions};

@@ -218,7 +218,7 @@ mod tests {
         assert_eq!([0, 1, 2, 3].map(|no| scenario.zone_of(no)), [2, 2, 1, 0]);
         assert_eq!(scenario.nodes.iter().map(|line| line.count).collect::<Vec<_>>(), [2, 1, 1]);
         let labels = |no| {
-            let line = scenario.node(no).map(|(line, _)| line.labels_in(scenario.zone_of(no))).unwrap_or_default();
+            let line = scenario.labels_of(no);
             line.into_iter().map(|(label, value)| label + "=" + &value).collect::<Vec<_>>().join(" ")
         };
         assert_eq!([0, 2].map(labels), ["disk=ssd zone=cellar", "zone=b"]);

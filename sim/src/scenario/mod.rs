@@ -226,7 +226,7 @@ pub struct Scenario {
     pub zones: Zones,
     /// The capacity of each host, unless `nodes` overrides it.
     pub capacity: Resources,
-    /// Per-host settings. If empty, all hosts have `capacity` and no labels.
+    /// Per-host settings. If empty, all hosts have `capacity`, and no label but that of their zone.
     pub nodes: Vec<NodeLine>,
     /// The maximum offset of a wall clock, in either direction.
     pub skew_ms: u64,

@@ -125,13 +125,6 @@ impl NodeLine {
     pub fn text(&self) -> String {
         syntax(self.capacity).write(self)
     }
-
-    /// Returns the labels of one of these hosts that is in `zone`.
-    pub(crate) fn labels_in(&self, zone: u32) -> BTreeMap<String, String> {
-        let mut labels = self.labels.clone();
-        labels.entry(ZONE.to_owned()).or_insert_with(|| zone_letter(zone).to_string());
-        labels
-    }
 }
 
 /// Checks the entries of `nodes` and stores them. They set the number of hosts, unless the scenario states it.
@@ -204,6 +197,15 @@ impl Scenario {
         of.map(|line| (line, no < listed))
     }
 
+    /// Returns a host's labels. They include `zone` if the scenario lists its hosts or has several zones.
+    pub(crate) fn labels_of(&self, no: u32) -> BTreeMap<String, String> {
+        let mut labels = self.node(no).map(|(line, _)| line.labels.clone()).unwrap_or_default();
+        if !self.nodes.is_empty() || self.zones.count > 1 {
+            labels.entry(ZONE.to_owned()).or_insert_with(|| zone_letter(self.zone_of(no)).to_string());
+        }
+        labels
+    }
+
     /// Returns the number of a host's zone.
     #[must_use]
     pub fn zone_of(&self, no: u32) -> u32 {
@@ -226,9 +228,8 @@ mod tests {
         let name = |no| scenario.node(no).and_then(|(line, first)| line.name.as_ref().filter(|_| first)).cloned();
         assert_eq!(name(2).map(|n| n.to_string()).as_deref(), Some("big"));
         assert_eq!((name(5), name(0)), (None, None));
-        let labels = scenario.node(4).map(|(line, _)| line.labels_in(2));
         assert_eq!(
-            labels.unwrap_or_default().into_iter().map(|(k, v)| k + "=" + &v).collect::<Vec<_>>(),
+            scenario.labels_of(4).into_iter().map(|(k, v)| k + "=" + &v).collect::<Vec<_>>(),
             ["disk=ssd", "zone=c"]
         );
         assert_eq!(parse("x", &scenario.text())?, scenario, "{}", scenario.text());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::model::{
-    Attachment, Image, InterfaceAddress, NetworkRef, NodeIngress, Service, ServiceName, Workload,
+    Attachment, Image, InterfaceAddress, NetworkRef, NodeIngress, Service, ServiceKey, ServiceName, Workload,
 };
 use dunlin_network::floating::MAX_ADDRESSES;
 use ipnet::Ipv4Net;
@@ -187,8 +187,13 @@ impl ServiceNetwork {
         self.networks.iter().filter(move |(_, members)| lists(members)).map(|(name, _)| name)
     }
 
-    /// True if two services share a network.
-    pub(crate) fn connects(&self, one: &ServiceName, other: &ServiceName) -> bool {
+    /// True if two services share a network. Each stack has networks of its own.
+    pub(crate) fn connects(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
+        if one.stack != other.stack {
+            return false;
+        }
+        let one = &one.service;
+        let other = &other.service;
         let in_default = |service| self.networks_of(service).next().is_none();
         (in_default(one) && in_default(other))
             || self.networks_of(one).any(|name| self.networks_of(other).any(|theirs| theirs == name))

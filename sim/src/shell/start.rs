@@ -32,7 +32,7 @@ use super::initial_orders;
 use crate::check::truth::Run;
 use crate::check::{p4_overcommit, subjects::Subjects};
 use crate::operators::state::{AckedWrite, WriteScope};
-use crate::operators::{file, find_first_host, list_keys, policies, service, stack};
+use crate::operators::{file, find_first_host, list_numbered_stacks, policies, stack};
 use crate::scenario::Start;
 use crate::world::World;
 use crate::world::host::Host;
@@ -112,13 +112,7 @@ impl PastBuilder<'_> {
 
     fn deploy_numbered_stacks(&mut self) {
         let scenario = Arc::clone(&self.world.scenario);
-        let mut stacks: BTreeMap<StackName, BTreeMap<ServiceName, Service>> = BTreeMap::new();
-        for line in scenario.services.iter().filter(|line| line.stacks.is_some()) {
-            let service = service(line, self.world.operator.versions, line.replicas.among(scenario.hosts));
-            for key in list_keys(line, scenario.hosts) {
-                stacks.entry(key.stack).or_default().insert(key.service, service.clone());
-            }
-        }
+        let mut stacks = list_numbered_stacks(&scenario, self.world.operator.versions);
         if stacks.is_empty() {
             return;
         }

@@ -85,3 +85,46 @@ end: 60s
 ",
     )
 }
+
+#[test]
+fn service_spreads_over_zones_without_a_list_of_nodes() -> Result<(), String> {
+    assert_promises_hold(
+        "
+name: zones-without-labels
+about: hosts in `zones` have the label `zone`, also without a list of `nodes`
+hosts: 9
+start: joined
+zones: {count: 3, latency: metro}
+compose:
+  text: |
+    services:
+      web:
+        image: web
+        deploy: {replicas: 6}
+        x-dunlin: {max_skew: {zone: 1}}
+timeline:
+  - {at: 3s, deploy: }
+settle: 30s
+limits: {deploy: 10s}
+end: 60s
+",
+    )
+}
+
+#[test]
+fn numbered_stacks_get_addresses_in_the_service_network() -> Result<(), String> {
+    assert_promises_hold(
+        "
+name: stacks-in-service-network
+about: a service in several stacks runs in the service network; nothing fails
+hosts: 3
+start: running
+service-network: {}
+services:
+  - {name: web, replicas: 1, stacks: 1/host}
+timeline: []
+settle: 60s
+end: 90s
+",
+    )
+}

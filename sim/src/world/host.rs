@@ -164,7 +164,7 @@ impl Host {
             exposure: Exposure::default(),
             exposed_boot: 0,
             capacity: line.map_or(scenario.capacity, |line| line.capacity),
-            labels: line.map_or_else(BTreeMap::new, |line| line.labels_in(scenario.zone_of(no))),
+            labels: scenario.labels_of(no),
             supply: line.map(|line| line.supply.clone()).unwrap_or_default(),
             own_name,
             clock,
