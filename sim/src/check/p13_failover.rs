@@ -201,6 +201,11 @@ pub(crate) fn record_faults(world: &mut World, no: HostNo) {
     if !is_well || is_outvoted {
         world.data.failover.outvoted_at.insert(no, now);
     }
+    if is_outvoted || !host.answers(now) {
+        world.data.failover.outvoted_since.entry(no).or_insert(now);
+    } else {
+        world.data.failover.outvoted_since.remove(&no);
+    }
 }
 
 /// Checks that no takeover is left undone, and that each group which can fail over is armed.

@@ -295,9 +295,7 @@ impl Truth {
         run.ready = true;
         let host = run.host;
         let version = run.version;
-        if let Some(since) = self.lost.remove(replica) {
-            self.figures.record_failover(at, since, replica);
-        }
+        self.end_failover(at, replica);
         if let Some(since) = self.outage_since.remove(&replica.service) {
             self.figures.record_outage(at, since, &replica.service, Some(replica));
         }
@@ -350,6 +348,20 @@ impl Truth {
     pub(crate) fn start_failover(&mut self, at: Nanos, replica: &ReplicaKey) {
         if !self.runs.contains_key(replica) {
             self.lost.entry(replica.clone()).or_insert(at);
+        }
+    }
+
+    /// Starts a failover for a replica whose process on `host` is paused, unless the replica is ready elsewhere.
+    pub(crate) fn start_failover_of_paused(&mut self, since: Nanos, replica: &ReplicaKey, host: HostNo) {
+        if !self.runs.get(replica).into_iter().flatten().any(|run| run.ready && run.host != host) {
+            self.lost.entry(replica.clone()).or_insert(since);
+        }
+    }
+
+    /// Ends the failover of a replica that serves again, if it has one.
+    pub(crate) fn end_failover(&mut self, at: Nanos, replica: &ReplicaKey) {
+        if let Some(since) = self.lost.remove(replica) {
+            self.figures.record_failover(at, since, replica);
         }
     }
 

@@ -141,7 +141,7 @@ fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
     };
     vec![
         of("detect_s", "Detection", "From a host's crash until an observer marks it down", |t| &t.detect),
-        of("failover_s", "Failover", "From a host's crash until a replica is ready elsewhere", |t| &t.failover),
+        of("failover_s", "Failover", "From the loss of a host until a replica is ready again", |t| &t.failover),
         of("dns_stale_s", "Stale names", "From an instance's exit until a node drops it from DNS", |t| &t.dns_stale),
         of("deploy_s", "Deploys", "From a deploy until all its replicas are ready", |t| &t.deploy),
         of("state_converge_s", "States", "From a write or a heal until all states are equal", |t| &t.state_converge),

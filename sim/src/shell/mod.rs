@@ -417,7 +417,13 @@ impl World {
                 self.write_data(no, &replica.service, version, WriteKind::Acknowledged);
             }
             // The first reply after a pause, or the report of a held exit, acknowledges the fenced writes too.
-            ProcessStep::Resumed => self.write_data(no, &replica.service, behaviour.version, WriteKind::Acknowledged),
+            ProcessStep::Resumed => {
+                self.write_data(no, &replica.service, behaviour.version, WriteKind::Acknowledged);
+                self.truth.end_failover(self.now, &replica);
+            }
+            ProcessStep::Lease if process.is_paused && write_kind == Some(WriteKind::Acknowledged) => {
+                self.record_pause(no, &replica);
+            }
             ProcessStep::Ready => {
                 self.truth.ready(self.now, &replica, alloc);
                 self.record_ready(no, &replica);
@@ -471,6 +477,15 @@ impl World {
             self.queue.push(self.now, Event::Report { host: no, boot: host.boot, event });
         } else {
             self.feed(no, Input::Driver(event));
+        }
+    }
+
+    /// Times a failover from the fault that has cost a home its lease. The calm phase cuts hosts off for good, and
+    /// times nothing of theirs.
+    fn record_pause(&mut self, no: HostNo, replica: &ReplicaKey) {
+        if self.faults.is_judged(no) {
+            let since = self.data.failover.outvoted_since.get(&no).copied().unwrap_or(self.now);
+            self.truth.start_failover_of_paused(since, replica, no);
         }
     }
 

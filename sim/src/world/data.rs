@@ -83,6 +83,8 @@ pub(crate) struct FailoverTruth {
     pub(crate) failed_at: BTreeMap<HostNo, Nanos>,
     /// When a host was last unable to get a lease.
     pub(crate) outvoted_at: BTreeMap<HostNo, Nanos>,
+    /// Since when a host has been unable to get a lease, while that lasts.
+    pub(crate) outvoted_since: BTreeMap<HostNo, Nanos>,
     /// The groups that each host had armed at the last look.
     pub(crate) armed: BTreeMap<HostNo, BTreeSet<GroupId>>,
     /// A host whose loss `whatif` has called safe, and the time of that loss.

@@ -47,6 +47,7 @@ mod rollouts;
 mod shares;
 mod shutdowns;
 mod sites;
+mod takeovers;
 mod versions;
 mod volumes;
 mod workloads;
