@@ -13,6 +13,7 @@ use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 
 use crate::check::state::Violation;
+use crate::cli::parse_file;
 use crate::scenario::{Action, Count, Cut, HostFault, Recorded, Scenario, Start, Step, Target, Zones};
 use crate::world::World;
 use crate::world::net::{Conditions, HostNo};
@@ -176,10 +177,14 @@ impl Search<'_> {
 
     /// Runs a candidate. If it reproduces the failure, keeps it as the best and returns true.
     fn keep(&mut self, mut candidate: Scenario) -> bool {
-        if self.best.as_ref().is_some_and(|best| best.scenario == candidate) {
+        candidate.end = candidate.quiet_from() + candidate.settle + AFTER;
+        candidate.recorded = None;
+        // The result is saved as a file, which cannot hold every scenario: it rounds times to microseconds, for one.
+        let Ok(candidate) = parse_file("", &candidate.text()) else { return false };
+        if self.scenario().is_some_and(|best| Scenario { recorded: None, ..best } == candidate) {
             return false;
         }
-        candidate.end = candidate.quiet_from() + candidate.settle + AFTER;
+
         let candidate = Arc::new(candidate);
         for seed in [self.seed].into_iter().chain(1..=OTHER_SEEDS) {
             if self.runs >= self.budget {
@@ -205,7 +210,6 @@ impl Search<'_> {
     /// Tries a change to the best scenario. `change` returns `None` if it does not apply.
     fn change(&mut self, change: impl FnOnce(&mut Scenario) -> Option<()>) -> bool {
         let Some(mut candidate) = self.scenario() else { return false };
-        candidate.recorded = None;
         let before = candidate.clone();
         change(&mut candidate).is_some() && candidate != before && self.keep(candidate)
     }
@@ -429,6 +433,23 @@ fn without_host(scenario: &mut Scenario, gone: HostNo) -> Option<()> {
 mod tests {
     use super::*;
     use crate::scenario::parse;
+
+    /// A swizzle cuts and heals its hosts at random nanoseconds. The budget ends before any time is rounded.
+    #[test]
+    fn file_of_a_shrunk_run_replays_with_the_recorded_trace() -> Result<(), String> {
+        let text = "name: x\nabout: y\nhosts: 3\nstart: running\nservices: [{name: db, replicas: 1, ready: 4s}]\n\
+                    timeline: [{at: 1s, swizzle: {hosts: 2, within: 1s}}, {at: 3s, kill-processes: 100%}]\n\
+                    limits: {dark: 1s}\nsettle: 10s\nend: 15s\n";
+        let shrunk = shrink(&parse("x", text)?, 1, 2, &mut |_| {})?;
+        let saved = parse("x", &shrunk.scenario.text())?;
+        assert!(saved.timeline.iter().any(|step| matches!(step.action, Action::Cut { how: Cut::Clog, .. })));
+
+        let expected = saved.recorded.clone().ok_or("it has no result")?;
+        let mut world = World::new(Arc::new(saved), Seed(expected.seed));
+        world.run();
+        assert_eq!(recorded(&world, expected.seed), expected);
+        Ok(())
+    }
 
     #[test]
     fn shrinking_limit_violation_keeps_service_that_caused_it() -> Result<(), String> {
