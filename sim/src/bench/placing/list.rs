@@ -43,6 +43,8 @@ pub(crate) type Stay = (u64, Option<u64>);
 
 /// The columns that can hold a node's name: `sn` in the GPU trace, and those used in outage lists.
 const NAMES: [&str; 5] = ["sn", "name", "node", "machine", "host"];
+/// What a row of totals calls itself.
+const TOTALS: [&str; 5] = ["total", "totals", "grand total", "sum", "all"];
 /// The prefix of label columns.
 const LABEL: &str = "label.";
 
@@ -57,8 +59,34 @@ pub(crate) struct Tasks {
 /// optional.
 pub(crate) fn nodes(file: &str, text: &str) -> Result<Vec<Host>, String> {
     let table = Table::read(file, text, &["cpu_milli", "memory_mib"])?;
+    reject_totals(&table)?;
     let mut names = BTreeSet::new();
     table.rows().enumerate().map(|(at, row)| host(&row, at, &mut names)).collect()
+}
+
+/// Rejects the row of totals with which a spreadsheet may end. Sums alone prove nothing, because one large node can
+/// equal some small ones. So the row must also call itself a total, or be the only one without a name.
+fn reject_totals(table: &Table<'_>) -> Result<(), String> {
+    let rows: Vec<Row<'_>> = table.rows().collect();
+    let Some((last, others)) = rows.split_last().filter(|(_, others)| !others.is_empty()) else { return Ok(()) };
+    let is_total = |text: &str| TOTALS.iter().any(|word| text.trim_end_matches(':').eq_ignore_ascii_case(word));
+    let has_name = |row: &Row<'_>| NAMES.iter().any(|column| row.text(column).is_some());
+    let is_labelled = last.texts_after("").any(|(_, text)| is_total(text));
+    let is_only_unnamed = !has_name(last) && others.iter().all(has_name);
+    if !is_labelled && !is_only_unnamed {
+        return Ok(());
+    }
+
+    let mut sum = Resources::default();
+    for row in others {
+        sum = sum.plus(&resources(row)?);
+    }
+    let own = resources(last)?;
+    // A spreadsheet may round the rows of one column, and add up their exact values.
+    if own.cpu_milli == sum.cpu_milli || own.memory_bytes == sum.memory_bytes {
+        return Err(last.error("cpu_milli", "this row has the totals of the rows above it; delete it"));
+    }
+    Ok(())
 }
 
 fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, String> {
@@ -137,6 +165,7 @@ fn stay(row: &Row<'_>) -> Result<Stay, String> {
 /// and `gpu_spec` (models separated by `|`) are optional.
 pub(crate) fn tasks(file: &str, text: &str, strategy: Strategy) -> Result<Tasks, String> {
     let table = Table::read(file, text, &["cpu_milli", "memory_mib"])?;
+    reject_totals(&table)?;
     let mut known: BTreeMap<(u64, u64, u32, u32, Vec<String>), usize> = BTreeMap::new();
     let mut specs = Vec::new();
     let mut tasks = Vec::new();
@@ -206,6 +235,18 @@ mod tests {
             format!("{name} {:?} {}", place.zone, labels.join(" "))
         });
         assert_eq!(told.collect::<Vec<_>>(), ["oslo \"attic\" disk=ssd rack=r1", "rome \"\" rack=r2"]);
+    }
+
+    #[test]
+    fn row_of_totals_is_rejected_and_a_node_of_that_size_is_not() {
+        let list = |last: &str| format!("name,cpu_milli,memory_mib\na,1000,512\nb,3000,512\n{last},4000,1024\n");
+        for last in ["Total", "SUM:", ""] {
+            let error = nodes("n", &list(last)).map(drop).expect_err(last);
+            assert!(error.starts_with("n:4:") && error.contains("totals of the rows above"), "{error}");
+            assert!(tasks("t", &list(last), Strategy::Apart).is_err(), "{last}");
+        }
+        assert_eq!(nodes("n", &list("big")).map(|hosts| hosts.len()), Ok(3));
+        assert_eq!(nodes("n", "cpu_milli,memory_mib\n1,1\n1,1\n2,2\n").map(|hosts| hosts.len()), Ok(3));
     }
 
     #[test]
