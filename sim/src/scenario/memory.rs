@@ -1,18 +1,16 @@
 //! Estimates the memory that a run needs.
 //!
 //! Nodes start with shared copies of one state, and each gets its own copy of whatever changes. So the memory grows
-//! with the hosts times the replicas that change. The factors are fitted to the peaks in the test.
+//! with the hosts times the members and replicas that change. The factors are fitted to the peaks in the test.
 
-use super::{Action, Scenario, ServiceLine, Start, Step, Target};
+use super::{Action, Crash, Scenario, ServiceLine, Start, Target};
 
 const BASE_BYTES: u64 = 40_000_000;
 const BYTES_PER_HOST: u64 = 110_000;
-/// The cost of a changed replica on each host.
-const BYTES_PER_CHANGE: u64 = 900;
+/// The cost of a changed replica or member on each host that learns of it, measured with 800 nodes in `lost-zone`.
+const BYTES_PER_CHANGE: u64 = 1_100;
 /// The cost of a replica with data on each host, with its group's leases, copies and history.
 const BYTES_PER_GROUP: u64 = 5_500;
-/// The replicas that count as changed for each one of a failed host, because a node copies whole pages of records.
-const CHANGES_PER_MOVE: u64 = 4;
 
 impl Scenario {
     /// Estimates the peak memory of one run, in bytes.
@@ -21,7 +19,8 @@ impl Scenario {
         let own_state = if self.has_data() {
             BYTES_PER_GROUP * replicas
         } else {
-            BYTES_PER_CHANGE * self.count_changes(replicas).min(replicas)
+            // A second change of a record replaces the copy of the first.
+            BYTES_PER_CHANGE * self.count_changes(replicas).min(replicas.max(self.hosts.into()))
         };
         u64::from(self.hosts).saturating_mul(BYTES_PER_HOST + own_state).saturating_add(BASE_BYTES)
     }
@@ -37,25 +36,37 @@ impl Scenario {
         u64::from(most) * u64::from(stacks)
     }
 
-    /// Roughly how often one of the scenario's `replicas` starts or stops.
+    /// Roughly how many changes of a member, or of one of the scenario's `replicas`, an average host learns of.
     fn count_changes(&self, replicas: u64) -> u64 {
         if self.start != Start::Running || self.churn.is_some() {
             return replicas;
         }
-        let count = |step: &Step| match &step.action {
-            Action::Deploy { .. } | Action::Remove { .. } => replicas,
-            Action::Scale { service, .. } | Action::Rollout { service, .. } => {
-                self.services.iter().find(|line| line.name == *service).map_or(0, |line| self.count_replicas(line))
-            }
-            Action::Crash { hosts, .. }
-            | Action::Cut { hosts, .. }
-            | Action::HostFault { hosts, .. }
-            | Action::Order { hosts, .. } => {
-                CHANGES_PER_MOVE * replicas * self.count_hosts(hosts) / u64::from(self.hosts.max(1))
-            }
-            _ => 0,
-        };
-        self.timeline.iter().map(count).sum()
+
+        let all = u64::from(self.hosts.max(1));
+        let with_replicas = |hosts: u64| hosts + replicas * hosts / all;
+        let mut off = 0;
+        let mut changes = 0;
+        for step in &self.timeline {
+            let of_step = match &step.action {
+                Action::Deploy { .. } | Action::Remove { .. } => replicas,
+                Action::Scale { service, .. } | Action::Rollout { service, .. } => {
+                    self.services.iter().find(|line| line.name == *service).map_or(0, |line| self.count_replicas(line))
+                }
+                Action::Crash { what: Crash::Hosts, hosts } => {
+                    off = all.min(off + self.count_hosts(hosts));
+                    with_replicas(self.count_hosts(hosts))
+                }
+                Action::Restart { .. } => with_replicas(std::mem::take(&mut off)),
+                Action::Crash { hosts, .. }
+                | Action::Cut { hosts, .. }
+                | Action::HostFault { hosts, .. }
+                | Action::Order { hosts, .. } => with_replicas(self.count_hosts(hosts)),
+                _ => 0,
+            };
+            // A host that is off learns of nothing.
+            changes += of_step * (all - off) / all;
+        }
+        changes
     }
 
     fn count_hosts(&self, target: &Target) -> u64 {
@@ -90,6 +101,15 @@ mod tests {
         for (name, hosts, measured_mb) in peaks {
             let estimate_mb = Scenario { hosts, ..load(name)? }.estimate_memory() / 1_000_000;
             assert!((measured_mb / 2..=measured_mb * 2).contains(&estimate_mb), "{name}, {hosts}: {estimate_mb} MB");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn estimate_of_a_lost_zone_is_within_a_tenth_of_measured_peaks() -> Result<(), String> {
+        for (hosts, measured_mb) in [(200, 89), (400, 192), (800, 569), (4_000, 13_000_u64)] {
+            let estimate_mb = Scenario { hosts, ..load("lost-zone")? }.estimate_memory() / 1_000_000;
+            assert!(estimate_mb.abs_diff(measured_mb) <= measured_mb / 10, "{hosts} hosts: {estimate_mb} MB");
         }
         Ok(())
     }

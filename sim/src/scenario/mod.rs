@@ -151,6 +151,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("slow-disk", include_str!("../../scenarios/slow-disk.yaml")),
     ("kill-10pct", include_str!("../../scenarios/kill-10pct.yaml")),
     ("zone-outage", include_str!("../../scenarios/zone-outage.yaml")),
+    ("lost-zone", include_str!("../../scenarios/lost-zone.yaml")),
     ("mixed-hosts", include_str!("../../scenarios/mixed-hosts.yaml")),
     ("asymmetric-partition", include_str!("../../scenarios/asymmetric-partition.yaml")),
     ("flapping", include_str!("../../scenarios/flapping.yaml")),
