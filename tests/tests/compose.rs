@@ -79,7 +79,14 @@ fn start_cluster(test: &str, count: u8) -> Option<Hosts> {
 #[test]
 fn everyday_commands_give_the_recorded_results_on_three_hosts() {
     let Some(hosts) = start_cluster("everyday_commands_give_the_recorded_results_on_three_hosts", 3) else { return };
-    Shell::of_dunlin(&hosts, PROJECT).check_everyday_commands();
+    let shell = Shell::of_dunlin(&hosts, PROJECT);
+    shell.check_everyday_commands();
+
+    let (audit, _) = shell.run("dunlin audit --json");
+    assert!(audit.contains("program=compose-cp"), "{audit}");
+    for listing in ["program=compose-images", "program=compose-top"] {
+        assert!(!audit.contains(listing), "{audit}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dunlin_api::{Params, Route};
@@ -150,13 +151,21 @@ fn to_kebab_case(name: &str) -> String {
 
 /// The subject of an entry. A handler finds it in the extensions of its request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Subject(Arc<Mutex<Vec<String>>>);
+pub(super) struct Subject {
+    fields: Arc<Mutex<Vec<String>>>,
+    is_exempt: Arc<AtomicBool>,
+}
 
 impl Subject {
+    /// Gives the request no entry. Call this only once the request is known to be allowed, and to change nothing.
+    pub(super) fn exempt(&self) {
+        self.is_exempt.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn add(&self, name: &str, value: &str) {
         let shown =
             value.chars().take(MAX_VALUE).map(|c| if c.is_ascii_graphic() || c.is_alphanumeric() { c } else { '?' });
-        self.0.lock().push(format!("{name}={}", shown.collect::<String>()));
+        self.fields.lock().push(format!("{name}={}", shown.collect::<String>()));
     }
 
     /// Adds the [`FIELDS`] of a body. Only the names in an object are shown.
@@ -177,7 +186,7 @@ impl Subject {
     }
 
     fn to_text(&self) -> String {
-        self.0.lock().join(" ").chars().take(MAX_SUBJECT).collect()
+        self.fields.lock().join(" ").chars().take(MAX_SUBJECT).collect()
     }
 }
 
@@ -196,10 +205,15 @@ impl OpenEntry {
         use RejectionKind::{BadRequest, NotFound};
 
         let is_void = error.is_some_and(|error| matches!(error.kind(), BadRequest | NotFound));
-        if let Some(entry) = self.entry.take().filter(|_| !is_void) {
+        if let Some(entry) = self.take_entry().filter(|_| !is_void) {
             let stored = self.enqueue(AuditEntry { error: error.map(|error| error.code().to_owned()), ..entry });
             let _is_late = tokio::time::timeout(MAX_DELAY, stored).await;
         }
+    }
+
+    fn take_entry(&mut self) -> Option<AuditEntry> {
+        let entry = self.entry.take()?;
+        (!self.subject.is_exempt.load(Ordering::Relaxed)).then_some(entry)
     }
 
     fn enqueue(&self, mut entry: AuditEntry) -> oneshot::Receiver<()> {
@@ -219,7 +233,7 @@ impl OpenEntry {
 
 impl Drop for OpenEntry {
     fn drop(&mut self) {
-        if let Some(entry) = self.entry.take() {
+        if let Some(entry) = self.take_entry() {
             self.enqueue(entry);
         }
     }

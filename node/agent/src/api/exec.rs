@@ -2,7 +2,7 @@
 
 use bytes::Buf as _;
 use dunlin_api::ExecCommand;
-use dunlin_api::session::ExecBody;
+use dunlin_api::session::{ExecBody, Operation};
 use dunlin_core::contract::{Rejection, RequestRejection};
 use dunlin_core::requests::access::check_entry;
 use dunlin_core::text::replica_text;
@@ -33,12 +33,16 @@ async fn exec(call: ApiCall<ExecCommand>) -> Result<Answer, Rejection> {
 
     let wanted = ExecRequest::new(&command, by.name.clone(), context.me).ok_or(RequestRejection::InvalidCommand)?;
     let permit = context.stream_permit()?;
+    let is_listing = is_listing(&command);
     let admit = move |agent: &mut Agent| {
         let view = agent.node.view();
         if let Some(alloc) = view.nodes().values().find_map(|known| known.allocations.get(&wanted.alloc)) {
             subject.add("replica", &replica_text(view, &alloc.replica));
             subject.add("program", &wanted.program.replace(' ', "-"));
             check_entry(view, &by.grant, alloc)?;
+            if is_listing {
+                subject.exempt();
+            }
         }
         agent.log_exec(&wanted)
     };
@@ -47,6 +51,11 @@ async fn exec(call: ApiCall<ExecCommand>) -> Result<Answer, Rejection> {
         Ok(output) => Ok(stream_answer("application/octet-stream", permit, output)),
         Err(rejection) => Err(context.with_node_name(node, rejection).await),
     }
+}
+
+/// True if the request only describes a container. A node that knows no operations would run a command beside one.
+fn is_listing(body: &ExecBody) -> bool {
+    body.command.is_empty() && matches!(body.operation, Some(Operation::Processes | Operation::Image))
 }
 
 /// Splits the input into its first line and the rest.
@@ -78,6 +87,14 @@ mod tests {
     fn chunks(pieces: &[&'static str]) -> ClientInput {
         let pieces: Vec<_> = pieces.iter().map(|piece| Some(Bytes::from_static(piece.as_bytes()))).collect();
         stream::iter(pieces).boxed()
+    }
+
+    #[test]
+    fn request_with_a_command_or_a_path_is_no_listing() {
+        let body = |operation| ExecBody { operation: Some(operation), ..ExecBody::default() };
+        assert!(is_listing(&body(Operation::Processes)));
+        assert!(!is_listing(&body(Operation::Download("/etc".to_owned()))));
+        assert!(!is_listing(&ExecBody { command: vec!["sh".to_owned()], ..body(Operation::Image) }));
     }
 
     #[tokio::test]
