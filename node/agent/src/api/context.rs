@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::audit::AuditLog;
 use super::caller::Caller;
+use super::forecast::Forecaster;
 use super::lookup::{self, SharedName};
 use crate::images::ImageStore;
 use crate::run::AgentHandle;
@@ -46,6 +47,10 @@ pub(super) struct Context {
     /// Permits for clients that read a streaming response.
     pub(super) readers: Arc<Semaphore>,
     pub(super) audit: AuditLog,
+    /// Computes the forecasts that clients ask for.
+    pub(super) forecaster: Forecaster,
+    /// Computes the forecasts of deploys, which must not wait for those of readers.
+    pub(super) deploy_forecaster: Forecaster,
 }
 
 impl Context {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::sync::Arc;
 
 use dunlin_api::{
     DeployBody, DeployServices, DeployServicesBody, DeployStack, PlanDeploy, Planned, Role, RunService, RunServiceBody,
@@ -9,7 +10,7 @@ use dunlin_api::{
 };
 use dunlin_core::access::folders;
 use dunlin_core::contract::{
-    AccessRejection, Ack, DeployOptions, MoveIn, Rejection, Request, SecretRejection, ServiceRejection,
+    AccessRejection, Ack, AgentRejection, DeployOptions, MoveIn, Rejection, Request, SecretRejection, ServiceRejection,
 };
 use dunlin_core::data::deploy::{Cluster, Decided, Deploy, FoundHome, LocalPath, Survey};
 use dunlin_core::data::originals::OriginalsPlan;
@@ -21,15 +22,17 @@ use dunlin_core::query::ask;
 use dunlin_core::requests::access::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::requests::copies::check_found_homes;
 use dunlin_core::requests::move_in;
+use dunlin_core::view::View;
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{RolloutPolicy, Service, ServiceKey, ServiceName, StackName};
+use dunlin_gossip::model::{RolloutPolicy, Service, ServiceKey, ServiceName, StackName, VolumeName};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::sleep;
 
 use super::caller::Caller;
 use super::context::{Context, write_timeout};
+use super::forecast::{self, Forecaster};
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
 use super::{definitions, digests, originals, secrets, unnamed};
@@ -45,7 +48,7 @@ const CONCURRENCY: usize = 64;
 const AT_A_TIME: usize = 32;
 
 pub(super) fn add_routes(router: &mut Router) {
-    router.add(plan);
+    router.add_large(plan);
     router.add(deploy);
     router.add(deploy_services);
     router.add(run_service);
@@ -87,8 +90,8 @@ pub(super) async fn plan_project(
     let image_notes = approve_uploads(context, &stack, &decided, &files, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, &mut options).await?;
     let changed = definitions::find_changed(context, &stack, &decided.services, &policies).await?;
-    let predict = move |node: &Node| forecast(node, &stack, &decided, &policies, &options, moving_in.as_ref());
-    let mut plan = context.handle.read(predict).await??;
+    let proposal = Arc::new(Proposal { stack, decided, policies, options, moving_in });
+    let mut plan = proposal.forecast(context, &context.forecaster).await?;
     plan.changed = changed;
     plan.warnings.extend(warnings);
     plan.warnings.extend(matched.differing.iter().map(secrets::warn_of_difference));
@@ -118,27 +121,77 @@ async fn approve_uploads(
     Ok(notes)
 }
 
-/// Predicts what a deploy would do. Fails if the core would refuse it.
-fn forecast(
-    node: &Node,
-    stack: &StackName,
-    decided: &Decided,
-    policies: &BTreeMap<ServiceName, RolloutPolicy>,
-    options: &DeployOptions,
-    moving_in: Option<&MoveIn>,
-) -> Result<Planned, Rejection> {
-    check_found_homes(node.view(), &decided.homes)?;
-    let removals = node.check_replacement(stack, &decided.services, options)?;
-    let mut view = node.view().with_homes(decided).with_origin(stack, options);
-    if let Some(project) = moving_in {
-        move_in::check_deploy(&view, project, &decided.services)?;
-        view = view.with_move_in(project);
+/// A deploy whose data is decided, as the input of a forecast.
+struct Proposal {
+    stack: StackName,
+    decided: Decided,
+    policies: BTreeMap<ServiceName, RolloutPolicy>,
+    options: DeployOptions,
+    moving_in: Option<MoveIn>,
+}
+
+impl Proposal {
+    /// Predicts what the deploy would do. Fails if the core would refuse it.
+    async fn forecast(self: &Arc<Self>, context: &Context, forecaster: &Forecaster) -> Result<Planned, Rejection> {
+        let removals = self.check(context).await?;
+        let proposal = Arc::clone(self);
+        let mut plan = forecaster.run(move |view, voters| proposal.predict(view, voters)).await??;
+        plan.warnings.extend(removals);
+        Ok(plan)
     }
-    let mut plan = ask::plan(&view, &node.voters().voters, stack, &decided.services, policies)?;
-    plan.warnings.splice(..0, decided.warnings());
-    plan.warnings.extend(removals);
-    plan.notes.splice(..0, decided.remarks());
-    Ok(plan)
+
+    /// Returns the notes of a deploy that may go on. The cluster can change during the forecast, so the checks run
+    /// again after it.
+    async fn approve(self: &Arc<Self>, context: &Context) -> Result<Vec<String>, Rejection> {
+        let before = self.read_homes(context).await?;
+        let notes = self.forecast(context, &context.deploy_forecaster).await?.notes;
+        self.check(context).await?;
+
+        // A concurrent deploy may have recorded the same homes.
+        let after = self.read_homes(context).await?;
+        for (volume, home) in after {
+            let is_as_found = self.decided.homes.iter().any(|it| it.volume == volume && Some(it.node) == home);
+            if before.get(&volume) != Some(&home) && !is_as_found {
+                return Err(AgentRejection::Interrupted { error: format!("the host of {volume} has changed") }.into());
+            }
+        }
+        Ok(notes)
+    }
+
+    /// The present homes of the data whose homes the deploy would write.
+    async fn read_homes(&self, context: &Context) -> Result<BTreeMap<VolumeName, Option<NodeId>>, Rejection> {
+        let found = self.decided.homes.iter().map(|home| &home.volume);
+        let volumes: Vec<VolumeName> = found.chain(&self.decided.detached).cloned().collect();
+        let read = move |node: &Node| {
+            let homes = node.view().volumes();
+            volumes.iter().map(|volume| (volume.clone(), homes.get(volume).map(|home| home.node))).collect()
+        };
+        context.handle.read(read).await
+    }
+
+    /// Makes the checks that need more than the view. Returns the warnings about removed services.
+    async fn check(self: &Arc<Self>, context: &Context) -> Result<Vec<String>, Rejection> {
+        let proposal = Arc::clone(self);
+        let check = move |node: &Node| {
+            check_found_homes(node.view(), &proposal.decided.homes)?;
+            node.check_replacement(&proposal.stack, &proposal.decided.services, &proposal.options)
+        };
+        context.handle.read(check).await?
+    }
+
+    fn predict(&self, view: &View, voters: &[NodeId]) -> Result<Planned, Rejection> {
+        let Self { stack, decided, policies, options, moving_in } = self;
+        let mut view = view.with_homes(decided).with_origin(stack, options);
+        if let Some(project) = moving_in {
+            move_in::check_deploy(&view, project, &decided.services)?;
+            view = view.with_move_in(project);
+        }
+
+        let mut plan = ask::plan(&view, voters, stack, &decided.services, policies)?;
+        plan.warnings.splice(..0, decided.warnings());
+        plan.notes.splice(..0, decided.remarks());
+        Ok(plan)
+    }
 }
 
 async fn deploy(mut call: ApiCall<DeployStack>) -> Result<WrittenBody, Rejection> {
@@ -258,8 +311,7 @@ async fn prepare(
         let decided = decided.clone();
         let policies = policies.clone();
         let options = options.clone();
-        let predict = move |node: &Node| forecast(node, &stack, &decided, &policies, &options, None);
-        notes = context.handle.read(predict).await??.notes;
+        notes = Arc::new(Proposal { stack, decided, policies, options, moving_in: None }).approve(context).await?;
     }
     notes.extend(files.notes);
     notes.extend(protection_notes);
@@ -388,6 +440,7 @@ async fn decide(
     // Folders and the plan depend on the replica counts. The core reads the counts again when it writes, because a
     // scale request may come in between.
     options.keep_counts(&mut services, |name| Some(cluster.in_force.get(name)?.mode));
+    forecast::check_size(stack, services.iter().map(|(name, service)| (name, service.mode)))?;
     // A port at a floating address ties its service to no host, which matters for the place of its data.
     let name = stack.clone();
     let resolve = move |node: &Node| {

@@ -24,6 +24,7 @@ mod digests;
 mod events;
 mod exec;
 mod filter;
+mod forecast;
 mod health;
 mod http;
 mod images;
@@ -61,6 +62,7 @@ use deadline::WriteDeadline;
 use dunlin_drivers::Drivers;
 use dunlin_gossip::id::NodeId;
 use dunlin_transport::Net;
+use forecast::Forecaster;
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use parking_lot::Mutex;
@@ -183,8 +185,24 @@ impl Api {
         let Self { listener, path, net, handle, agent, me, at, settings } = self;
         let readers = Arc::new(Semaphore::new(MAX_READERS));
         let audit = AuditLog::start(handle.clone(), me);
-        let context =
-            Arc::new(Context { handle, agent, net, drivers, images, upgrader, me, at, settings, readers, audit });
+        let forecaster = Forecaster::new(handle.clone());
+        let deploy_forecaster = Forecaster::new(handle.clone());
+        let context = Context {
+            handle,
+            agent,
+            net,
+            drivers,
+            images,
+            upgrader,
+            me,
+            at,
+            settings,
+            readers,
+            audit,
+            forecaster,
+            deploy_forecaster,
+        };
+        let context = Arc::new(context);
         let router = Arc::new(router());
         let task = tokio::spawn(async move {
             let _has_stopped =

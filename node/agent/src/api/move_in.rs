@@ -17,7 +17,7 @@ use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
 
 pub(super) fn add_routes(router: &mut Router) {
-    router.add(plan);
+    router.add_large(plan);
     router.add(move_in);
 }
 

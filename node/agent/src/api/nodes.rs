@@ -33,7 +33,7 @@ const IMAGES_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn add_routes(router: &mut Router) {
     router.add_listing::<ListNodes>(query::nodes);
     router.add_listing::<ExportCluster>(query::cluster);
-    router.add(what_if);
+    router.add_large(what_if);
     router.add(list_risks);
     router.add(appoint_voters);
     router.add(order);
@@ -42,8 +42,7 @@ pub(super) fn add_routes(router: &mut Router) {
 async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     let WhatIfBody { changes } = call.read_body().await?;
     let has_loss = changes.iter().any(|change| matches!(change, ask::Change::Lose(_)));
-    let suppose = move |node: &Node| ask::suppose(node.view(), &node.voters().voters, &changes);
-    let mut supposed = call.context.handle.read(suppose).await??;
+    let mut supposed = call.context.forecaster.run(move |view, voters| ask::suppose(view, voters, &changes)).await??;
     if has_loss {
         call.context.handle.read(|node| RouteRisks::new(node, clock::wall())).await?.add_to(&mut supposed);
     }
@@ -65,11 +64,11 @@ async fn what_if(mut call: ApiCall<WhatIf>) -> Result<Supposed, Rejection> {
     Ok(supposed)
 }
 
-/// Supposes the loss of each node and of each uplink in a turn of its own. A stack has one row for each remedy.
+/// Supposes the loss of each node and of each uplink in a forecast of its own. A stack has one row for each remedy.
 async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection> {
-    let handle = &call.context.handle;
-    let nodes = handle.read(|node| ask::list_critical_nodes(node.view(), &node.voters().voters)).await?;
-    let sites = handle.read(|node| ask::list_critical_uplinks(node.view(), &node.voters().voters)).await?;
+    let Context { handle, forecaster, .. } = &*call.context;
+    let nodes = forecaster.run(ask::list_critical_nodes).await?;
+    let sites = forecaster.run(ask::list_critical_uplinks).await?;
     let mut losses: Vec<(String, Option<String>)> = nodes.iter().map(|id| (format!("node={id}"), None)).collect();
     losses.extend(sites.iter().map(|site| (format!("uplink={site}"), Some(site.to_string()))));
 
@@ -78,8 +77,7 @@ async fn list_risks(call: ApiCall<ListRisks>) -> Result<Vec<RiskRow>, Rejection>
     for (selector, uplink) in losses {
         let lose = [ask::Change::Lose(selector)];
         // The node may have left meanwhile, or the site may have a new address.
-        let Ok(supposed) = handle.read(move |node| ask::suppose(node.view(), &node.voters().voters, &lose)).await?
-        else {
+        let Ok(supposed) = forecaster.run(move |view, voters| ask::suppose(view, voters, &lose)).await? else {
             continue;
         };
         let mut supposed = check_hosts(&call.context, supposed).await?;

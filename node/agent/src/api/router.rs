@@ -80,6 +80,19 @@ impl Router {
         self.add_raw(move |call| async move { answer::json(E::ROUTE.status, &handler(call).await?) });
     }
 
+    /// Adds a handler whose JSON response can be huge. Another thread serializes and drops it.
+    pub(super) fn add_large<E, F>(&mut self, handler: fn(ApiCall<E>) -> F)
+    where
+        E: Endpoint<Response: Serialize + Send + 'static> + Send + 'static,
+        F: Future<Output = Result<E::Response, Rejection>> + Send + 'static,
+    {
+        self.add_raw(move |call| async move {
+            let response = handler(call).await?;
+            let serialized = tokio::task::spawn_blocking(move || answer::json(E::ROUTE.status, &response));
+            serialized.await.map_err(|_| AgentRejection::Stopping)?
+        });
+    }
+
     /// Adds a listing of the core. Clients that wait for it share one result, which another thread serializes.
     pub(super) fn add_listing<E>(&mut self, query: fn(&Node) -> E::Response)
     where
