@@ -30,6 +30,8 @@ pub(super) enum Source {
     Store,
     /// The engine downloads the image.
     Registry { done_bytes: u64, total_bytes: u64 },
+    /// All missing layers wait for one of the engine's download slots.
+    Slots { done_bytes: u64, total_bytes: u64 },
     /// The engine has all bytes, and unpacks them.
     Engine,
 }
@@ -96,7 +98,12 @@ impl Engine {
         let meter = self.pulls.meters.0.lock().get(&with_default_tag(image))?.upgrade()?;
         let mut reading = meter.0.lock();
         let pull = match reading.source {
-            Source::Queue => reading.record(PullStage::Queued, 0, 0, self.pulls.queue.activity()),
+            Source::Queue | Source::Slots { done_bytes: 0, .. } => {
+                reading.record(PullStage::Queued, 0, 0, self.pulls.queue.activity())
+            }
+            Source::Slots { done_bytes, total_bytes } => {
+                reading.record(PullStage::Receiving, done_bytes, total_bytes, self.pulls.queue.activity())
+            }
             Source::Registry { done_bytes, total_bytes } => {
                 reading.record(PullStage::Receiving, done_bytes, total_bytes, 0)
             }

@@ -1,7 +1,8 @@
 //! Limits the number of concurrent pulls and exports, and keeps a stalled pull from blocking the others.
 //!
 //! A pull also occupies the engine's own download slots, of which Docker has three for all layers. Only ending the pull
-//! frees them. So a stalled pull ends when other work is pending, and begins again at the end of the queue.
+//! frees them. So a stalled pull ends when other work is pending, and begins again at the end of the queue. A pull
+//! that waits for those slots has not stalled while any other advances.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,12 +23,16 @@ use crate::container::calls::text;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// A download that makes no progress for this long gives way to other work. A guess.
 const GIVE_WAY_AFTER: Duration = Duration::from_secs(60);
+/// A pull fails once it has given way this often, which takes at least [`STALL_TIMEOUT`].
+const MAX_ATTEMPTS: usize = 10;
 /// The fewest bytes that count as progress. Docker reports a large layer every 512 KiB.
 const PROGRESS_BYTES: i64 = 256 << 10;
 /// The maximum number of concurrent pulls. More would only share the bandwidth.
 const MAX_CONCURRENT: usize = 3;
 /// The states of a layer whose bytes have not all arrived, in Docker and in Podman.
-const DOWNLOADING: [&str; 3] = ["Pulling fs layer", "Waiting", "Downloading"];
+const DOWNLOADING: [&str; 3] = ["Pulling fs layer", WAITING, "Downloading"];
+/// The state of a layer that waits for a download slot.
+const WAITING: &str = "Waiting";
 const EXTRACTING: &str = "Extracting";
 
 /// The pulls and exports that run or wait.
@@ -63,19 +68,24 @@ impl Queue {
         S: Stream<Item = Result<CreateImageInfo, Error>>,
     {
         let mut healthy = Some(Arc::clone(&self.healthy));
-        loop {
+        for attempt in 0..MAX_ATTEMPTS {
             meter.set_source(Source::Queue);
             let _turn = self.turns.acquire().await;
             let mut reports = pin!(begin());
             let mut progress = Progress::default();
             meter.set_source(progress.source());
             let mut advanced_at = Instant::now();
+            let mut activity = self.activity();
             loop {
                 match timeout(self.give_way_after / 30, reports.next()).await {
                     Ok(Some(Ok(report))) => {
+                        let has_work = shows_work(&report);
                         if progress.record(report) {
                             advanced_at = Instant::now();
-                            self.record_activity();
+                            // The mere restart of a stalled pull must not make waiting pulls look healthy.
+                            if attempt == 0 || has_work {
+                                self.record_activity();
+                            }
                             meter.set_source(progress.source());
                         }
                     }
@@ -83,10 +93,19 @@ impl Queue {
                     Ok(None) => return Ok(()),
                     Err(_silent) => {}
                 }
+
+                let has_any_advanced = std::mem::replace(&mut activity, self.activity()) != activity;
+                let is_waiting_for_slots = progress.is_waiting_for_slots();
+                if is_waiting_for_slots && has_any_advanced {
+                    advanced_at = Instant::now();
+                    continue;
+                }
                 if advanced_at.elapsed() >= STALL_TIMEOUT {
                     return Err(format!("the pull has made no progress for {STALL_TIMEOUT:?}"));
                 }
-                if advanced_at.elapsed() >= self.give_way_after && progress.is_waiting_for_registry() {
+                // The stalled pull that occupies the slots has to give way first.
+                let patience = if is_waiting_for_slots { 2 * self.give_way_after } else { self.give_way_after };
+                if advanced_at.elapsed() >= patience && progress.is_waiting_for_registry() {
                     drop(healthy.take());
                     if Arc::strong_count(&self.healthy) > 1 {
                         tracing::info!("a stalled image pull gives way to others, and begins again");
@@ -95,6 +114,7 @@ impl Queue {
                 }
             }
         }
+        Err(format!("the pull has stalled {MAX_ATTEMPTS} times"))
     }
 
     pub(super) fn record_activity(&self) {
@@ -105,6 +125,12 @@ impl Queue {
     pub(super) fn activity(&self) -> u64 {
         self.activity.load(Ordering::Relaxed)
     }
+}
+
+/// True if the engine downloads or unpacks a layer, and does not just list it.
+fn shows_work(report: &CreateImageInfo) -> bool {
+    let bytes = report.progress_detail.as_ref().and_then(|detail| detail.current);
+    bytes >= Some(PROGRESS_BYTES) || report.status.as_deref() == Some(EXTRACTING)
 }
 
 /// The state of a layer at its last progress.
@@ -152,14 +178,22 @@ impl Progress {
         self.0.is_empty() || self.0.values().any(Layer::is_downloading)
     }
 
+    fn is_waiting_for_slots(&self) -> bool {
+        let mut missing = self.0.values().filter(|layer| layer.is_downloading()).peekable();
+        missing.peek().is_some() && missing.all(|layer| layer.status == WAITING)
+    }
+
     fn source(&self) -> Source {
         if !self.is_waiting_for_registry() {
             return Source::Engine;
         }
         let arrived = |layer: &Layer| if layer.is_downloading() { layer.bytes.unsigned_abs() } else { layer.size };
-        Source::Registry {
-            done_bytes: self.0.values().map(arrived).fold(0, u64::saturating_add),
-            total_bytes: self.0.values().map(|layer| layer.size).fold(0, u64::saturating_add),
+        let done_bytes = self.0.values().map(arrived).fold(0, u64::saturating_add);
+        let total_bytes = self.0.values().map(|layer| layer.size).fold(0, u64::saturating_add);
+        if self.is_waiting_for_slots() {
+            Source::Slots { done_bytes, total_bytes }
+        } else {
+            Source::Registry { done_bytes, total_bytes }
         }
     }
 }
@@ -198,6 +232,45 @@ mod tests {
             pulled = timeout(STALL_TIMEOUT / 10, queue.pull(&meter, stream::empty)) => assert_eq!(pulled, Ok(Ok(()))),
         }
         assert!(begun.load(Ordering::Relaxed) >= MAX_CONCURRENT, "the stalled pulls came first");
+    }
+
+    #[tokio::test]
+    async fn pull_that_waits_for_slots_keeps_its_place_while_another_advances() {
+        let queue = Queue { give_way_after: Duration::from_millis(10), ..Queue::new() };
+        let _other_job = Arc::clone(&queue.healthy);
+        let begun = AtomicUsize::new(0);
+        let wait = || {
+            begun.fetch_add(1, Ordering::Relaxed);
+            stream::iter(0..10).then(|_| async {
+                queue.record_activity();
+                std::thread::sleep(queue.give_way_after);
+                Ok(report(WAITING, 0))
+            })
+        };
+        let meter = Meter::default();
+        assert_eq!(timeout(STALL_TIMEOUT / 10, queue.pull(&meter, wait)).await, Ok(Ok(())));
+        assert_eq!(begun.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn pull_that_stalls_at_each_attempt_fails_and_only_its_bytes_are_activity() {
+        for (bytes, activity) in [(1, 2), (PROGRESS_BYTES, 1 + MAX_ATTEMPTS as u64)] {
+            let queue = Queue { give_way_after: Duration::ZERO, ..Queue::new() };
+            let _other_job = Arc::clone(&queue.healthy);
+            let stall = || stream::iter([Ok(report("Already exists", 0)), Ok(report("Downloading", bytes))]);
+            assert_eq!(queue.pull(&Meter::default(), stall).await, Err("the pull has stalled 10 times".to_owned()));
+            assert_eq!(queue.activity(), activity);
+        }
+    }
+
+    #[test]
+    fn pull_waits_for_slots_only_if_none_of_its_layers_has_one() {
+        let mut progress = Progress::default();
+        progress.record(CreateImageInfo { id: Some("base".to_owned()), ..report("Already exists", 0) });
+        progress.record(report(WAITING, 0));
+        assert_eq!(progress.source(), Source::Slots { done_bytes: 0, total_bytes: 0 });
+        progress.record(CreateImageInfo { id: Some("top".to_owned()), ..report("Downloading", 1) });
+        assert_eq!(progress.source(), Source::Registry { done_bytes: 1, total_bytes: 0 });
     }
 
     #[test]
