@@ -45,7 +45,7 @@ pub use container::bridge::EngineSurvey;
 pub use container::comparison;
 use container::engine::Engine;
 pub use container::engine::LOOKUP_TIMEOUT;
-pub use container::engine::{Login, SocketOffers};
+pub use container::engine::{Login, SocketOffers, read_origin};
 use container::guard::Guards;
 pub use container::logging::{LogDefaults, ReadLogOptions};
 pub use container::moves::RenamedData;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use dunlin_api::{LocalImageBody, percent_encode};
 use dunlin_core::images::BUILT_LABEL;
-use dunlin_core::images::origin::{Origin, Provenance};
+use dunlin_core::images::origin::Origin;
+use dunlin_drivers::read_origin;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -57,7 +58,7 @@ pub(in crate::command) fn inspect_as(image: &str, name: &str) -> io::Result<Loca
     let Answer { body, is_podman } = send("GET", &format!("images/{}/json", percent_encode(image)), "", Some(INSPECT))?;
     let image: Value = serde_json::from_reader(body.take(MAX_ANSWER))?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let origin = serde_json::from_value::<Provenance>(image.clone())?.origin(name, is_podman);
+    let origin = read_origin(image.clone(), name, is_podman)?;
     let body = LocalImageBody {
         name: name.to_owned(),
         // Podman leaves out the algorithm.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::errors::Error;
-use dunlin_core::images::origin::{Origin, Provenance};
+use dunlin_core::images::origin::Origin;
 use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved};
 use futures_util::future::join_all;
 use hyper::Method;
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::Engine;
 use super::head::{self, Found, LookupError};
+use super::origin::read_origin;
 use super::warnings::one_line;
 use crate::Drivers;
 use crate::container::calls::text;
@@ -65,8 +66,7 @@ impl Engine {
         let docker = self.client().ok()?;
         let path = format!("images/{image}/json");
         let found = timeout(LOOKUP_TIMEOUT, self.request(&docker, Method::GET, &path, String::new())).await;
-        let provenance: Provenance = serde_json::from_value(found.ok()?.ok()?).ok()?;
-        Some(provenance.origin(image, self.is_podman()))
+        read_origin(found.ok()?.ok()?, image, self.is_podman()).ok()
     }
 
     /// The digest among these that the image's repository has. Podman lists those of the index and of one platform, and
