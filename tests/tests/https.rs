@@ -130,6 +130,11 @@ fn faults_of_names_ports_and_certificates_are_problems_until_they_are_mended() {
     host.sh("dunlin cert add key.pem issuer leaf && ! dunlin cert add leaf key.pem");
     assert_eq!(host.sh(state), "valid");
 
+    // The agent and the proxy have locked their program in memory.
+    for lock in ["dunlin.lock", "network/http/build-*/lock"] {
+        host.sh(&format!("grep -E '^VmLck:[[:space:]]+[1-9]' /proc/$(cat /var/lib/dunlin/{lock})/status"));
+    }
+
     // The keys outlast a new CA of the cluster, a dead proxy and a restart.
     host.sh("dunlin ca rotate");
     host.stop("agent", Signal::SIGTERM);

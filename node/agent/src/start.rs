@@ -91,6 +91,9 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
     let mut lock = Some(DataLock::take(&settings.data_dir)?);
     turned_away::refuse_start(&settings.data_dir)?;
     dunlin_host::open_files::raise();
+    if let Err(error) = dunlin_host::pressure::lock_program() {
+        tracing::warn!(%error, "cannot lock the program in memory, so a leak can stall this node; raise `ulimit -l`");
+    }
     trial::reap_inherited_children();
     let ended = run_boots(&settings, &mut lock);
     if let Err(error) = &ended {

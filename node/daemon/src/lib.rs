@@ -29,8 +29,8 @@ pub const RELEASE_POLL: Duration = Duration::from_millis(25);
 
 /// Runs `serve` in a background process, and returns once the control socket listens.
 ///
-/// That process has its own Unix session, and `directory` as its working directory. Call this function before the
-/// program starts any thread.
+/// That process has its own Unix session, `directory` as its working directory, and its program locked in memory. Call
+/// this function before the program starts any thread.
 ///
 /// # Errors
 /// If another process serves `directory`, or the directory cannot be used.
@@ -46,6 +46,7 @@ pub fn detach(directory: &Path, serve: impl FnOnce(UnixListener) -> io::Result<!
     if let ForkResult::Parent { child } = unsafe { fork() }? {
         return writeln!(lock, "{child}");
     }
+    let _agent_warns = dunlin_host::pressure::lock_program();
     let Err(error) = setsid().map_err(io::Error::from).and_then(|_| serve(listener));
     eprintln!("the process ends: {error}");
     std::process::exit(1)

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::ProbeOutcome;
 use dunlin_gossip::model::{Probe, PublishedPort, Reach};
-use dunlin_host::open_files;
+use dunlin_host::{open_files, pressure};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use nix::unistd::chdir;
@@ -197,7 +197,12 @@ pub(crate) fn command_in_context(
     }
     let open_files = open_files::original();
     // SAFETY: between fork and exec it makes system calls only.
-    unsafe { command.pre_exec(move || open_files::restore(open_files)) };
+    unsafe {
+        command.pre_exec(move || {
+            pressure::drop_oom_protection();
+            open_files::restore(open_files)
+        });
+    }
     command.kill_on_drop(true);
     Ok(command)
 }

@@ -29,6 +29,13 @@ impl HookRun {
     pub fn start(mut command: Command, timeout: Duration) -> io::Result<Self> {
         let (errors, writer) = io::pipe()?;
         fcntl(&errors, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        // SAFETY: between fork and exec it makes system calls only.
+        unsafe {
+            command.pre_exec(|| {
+                crate::pressure::drop_oom_protection();
+                Ok(())
+            });
+        }
         let child = command
             .current_dir("/")
             .stdin(Stdio::null())

@@ -12,6 +12,7 @@ pub mod load;
 pub mod lookup;
 pub mod open_files;
 pub mod patience;
+pub mod pressure;
 pub mod sockets;
 pub mod space;
 

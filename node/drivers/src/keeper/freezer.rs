@@ -16,6 +16,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use dunlin_data::ControlGroup;
+use dunlin_host::pressure::lock_program;
 use nix::unistd::setsid;
 use serde::Deserialize;
 
@@ -70,6 +71,7 @@ pub(super) fn run() -> io::Result<()> {
     let _leader = setsid();
     // The signals are blocked and never read.
     let _signals = block_signals()?;
+    let _agent_warns = lock_program();
     serve(&UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
 

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_data::ControlGroup;
+use dunlin_host::pressure::lock_program;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::kill;
@@ -35,7 +36,6 @@ use serde::{Deserialize, Serialize};
 use super::control::Control;
 use super::fencer::Fencer;
 use super::lease::{self, LeaseWatchdog};
-use super::memory::release_memory;
 use super::pause::Pause;
 use super::proto::{Reply, Request, Status};
 use super::reap::{container_processes, kill_container};
@@ -122,7 +122,7 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     if let Some(first) = first {
         guard.control.add(first, Some(&status));
     }
-    release_memory();
+    let _agent_warns = lock_program();
     while !guard.is_done() {
         guard.serve_clients()?;
     }

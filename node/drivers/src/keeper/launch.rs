@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use dunlin_host::open_files;
+use dunlin_host::{open_files, pressure};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::SigSet;
 use nix::unistd::setsid;
@@ -31,13 +31,14 @@ pub(super) fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {
     let switch_user = spec.user.as_ref().map(RunAs::switch_hook);
     let open_files = spec.open_files;
     // SAFETY: this process has one thread, and the closure makes only system calls, without allocating or locking. It
-    // writes to open files, changes the signal mask, a limit and the user, and starts a session.
+    // writes to open files, changes the signal mask, a limit, the OOM score and the user, and starts a session.
     unsafe {
         command.pre_exec(move || {
             SigSet::empty().thread_set_mask()?;
             setsid()?;
             joiner.enter()?;
             open_files::restore(open_files)?;
+            pressure::drop_oom_protection();
             switch_user.as_ref().map_or(Ok(()), |switch| switch())
         });
     }

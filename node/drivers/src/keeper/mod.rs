@@ -22,7 +22,7 @@
 //! A container is the engine's child and has no keeper. A leased container has a [`guard`], which only enforces the
 //! lease. The guard is the same program with another argument.
 //!
-//! A keeper must never run an async runtime, use more than a few pages of memory, expose its secrets, lose track of a
+//! A keeper must never run an async runtime, use more than a few pages of its own, expose its secrets, lose track of a
 //! descendant or wait for an agent. It exits when its workload has exited, and only then.
 
 mod control;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dunlin_core::contract::Exit;
+use dunlin_host::pressure::lock_program;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl::set_child_subreaper;
@@ -128,7 +129,11 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
             let mut keeper = Keeper { spec, control, log, signals, output, main, stage, stop_signal, watchdog, mounts };
             let status = keeper.status();
             keeper.control.broadcast(&status);
-            release_memory();
+            if keeper.watchdog.is_some() {
+                let _agent_warns = lock_program();
+            } else {
+                release_memory();
+            }
             let exit = keeper.supervise().inspect_err(|_| kill_descendants(&keeper.spec.cgroups))?;
             keeper.finish(here, exit)
         }
@@ -255,8 +260,9 @@ impl Keeper {
     }
 
     /// Polls, and releases memory before a long wait: handling events touches pages that an idle keeper does not need.
+    /// A keeper with a lease keeps them, because it has to kill on time.
     fn poll(&self, fds: &mut [PollFd<'_>]) -> nix::Result<i32> {
-        if self.stage == Stage::Running {
+        if self.stage == Stage::Running && self.watchdog.is_none() {
             match poll(fds, PollTimeout::try_from(IDLE_DELAY).unwrap_or(PollTimeout::MAX)) {
                 Ok(0) => return release_memory_and_wait(fds),
                 ready => return ready,

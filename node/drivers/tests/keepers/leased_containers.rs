@@ -16,9 +16,9 @@ use dunlin_host::clock;
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;
 
-use crate::block_on;
 use crate::host::{ENGINE, Host, TIMEOUT, image};
 use crate::proxy::EngineProxy;
+use crate::{block_on, has_locked_memory};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 /// A workload that ignores SIGTERM, with a child that does too.
@@ -101,6 +101,8 @@ async fn running_container_gets_and_loses_a_guard() {
     let Some(image) = image("running_container_gets_and_loses_a_guard", &[]) else { return };
     let mut host = host(ENGINE).await;
     host.run(StartSpec { keeps_lease: false, ..leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR) }).await;
+    until_true("a guard in locked memory", TIMEOUT, async || guards(host.dir.path()).iter().any(has_locked_memory))
+        .await;
     let alloc = host.alloc();
     host.drivers.command(DriverCommand::Guard { alloc, attempt: 1, until: None });
     no_guards(host.dir.path()).await;

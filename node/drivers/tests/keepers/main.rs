@@ -49,6 +49,12 @@ fn main() -> ExitCode {
     code
 }
 
+/// True if a process has locked some of its memory.
+fn has_locked_memory(pid: impl std::fmt::Display) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    status.lines().any(|line| line.starts_with("VmLck:") && !line.ends_with(" 0 kB"))
+}
+
 fn block_on(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(test);
 }

@@ -25,8 +25,8 @@ use dunlin_gossip::model::{
 use dunlin_test_host::wait::{until_async, until_true};
 use tokio::sync::mpsc;
 
-use crate::block_on;
 use crate::host::collect;
+use crate::{block_on, has_locked_memory};
 
 /// A timeout far above what any working step needs.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,6 +74,7 @@ pub(crate) const TESTS: &[(&str, fn())] = &[
     ("agent_kills_workload_of_frozen_keeper", || block_on(agent_kills_workload_of_frozen_keeper())),
     ("limits_are_enforced", || block_on(limits_are_enforced())),
     ("keeper_stays_within_memory_budget", || block_on(keeper_stays_within_memory_budget())),
+    ("keeper_with_a_lease_locks_its_program", || block_on(keeper_with_a_lease_locks_its_program())),
     ("expired_lease_kills_workload", || block_on(expired_lease_kills_workload())),
     ("expired_lease_kills_without_agent", || block_on(expired_lease_kills_without_agent())),
 ];
@@ -681,6 +682,17 @@ const IGNORES_SIGTERM: &str = "trap '' TERM; setsid sh -c 'trap \"\" TERM; echo 
 fn leased(attempt: u32, lease: Duration) -> (StartSpec, dunlin_gossip::time::Instant) {
     let until = dunlin_host::clock::now() + lease;
     (StartSpec { lease: Some(until), ..spec(attempt, IGNORES_SIGTERM) }, until)
+}
+
+async fn keeper_with_a_lease_locks_its_program() {
+    let mut host = Host::new().await;
+    let (start, _) = leased(1, Duration::from_hours(1));
+    host.drivers.command(DriverCommand::Start(Box::new(start)));
+    assert_matches!(host.event().await, DriverEvent::Started { .. });
+    let keeper = host.keeper(1);
+    until_true("locked memory", TIMEOUT, async || has_locked_memory(keeper)).await;
+    host.stop("KILL", TIMEOUT);
+    assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
 
 async fn expired_lease_kills_workload() {

@@ -87,7 +87,7 @@ impl Server {
     }
 
     fn resident_mib(&self) -> f64 {
-        let of = |pid| status_line(pid, "VmRSS") / 1_024.0;
+        let of = |pid| status_line(pid, "RssAnon") / 1_024.0;
         processes_in(self.folder.path()).into_iter().map(of).sum()
     }
 
@@ -245,6 +245,6 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
         figures.push(Figure::new(&format!("DNS, p99 at half that load: {what}"), "ms", [goal, None], latencies));
     }
     // 100 MB.
-    figures.push(Figure::new("DNS, 100,000 endpoints: resident", "MiB", [Some(95.3), None], vec![resident]));
+    figures.push(Figure::new("DNS, 100,000 endpoints: own memory", "MiB", [Some(95.3), None], vec![resident]));
     figures
 }

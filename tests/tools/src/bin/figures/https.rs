@@ -68,8 +68,10 @@ pub(crate) fn measure_cost(runs: usize) -> Vec<Figure> {
 }
 
 fn measure_memory(host: &Machine, what: &str, goal: f64) -> Figure {
-    let kibibytes: f64 = host.sh(&format!("ps -o rss= $(cat {PROXY_PID})")).trim().parse().expect("a size");
-    Figure::new(&format!("resident memory of {what}"), "MB", [Some(goal), None], vec![kibibytes * 1_024.0 / 1e6])
+    // The proxy shares the pages of its program with the agent.
+    let size = host.sh(&format!("awk '/^RssAnon/ {{ print $2 }}' /proc/$(cat {PROXY_PID})/status"));
+    let kibibytes: f64 = size.trim().parse().expect("a size");
+    Figure::new(&format!("own memory of {what}"), "MB", [Some(goal), None], vec![kibibytes * 1_024.0 / 1e6])
 }
 
 /// Starts the peers with one thread, without an access log, and on the ports 800N and 840N.

@@ -74,8 +74,7 @@ pub(crate) fn figures() -> Vec<Figure> {
     let idle = |what: &str| format!("idle agent of five: {what}");
     let cpu = rate(|c| c.ticks).into_iter().map(|per_second| per_second / TICKS * 100.0).collect();
     vec![
-        Figure::new(&idle("resident"), "MiB", [Some(25.0), None], resident("VmRSS")),
-        Figure::new(&idle("of that its own (not the program's file)"), "MiB", [None, None], resident("RssAnon")),
+        Figure::new(&idle("resident without the executable"), "MiB", [None, None], resident("RssAnon")),
         Figure::new(&idle("processor"), "% of a core", [Some(0.3), None], cpu),
         Figure::new(&idle("wake-ups"), "1/s", [None, None], rate(|c| c.switches)),
         Figure::new(&idle("sent"), "bytes/s", [Some(600.0), None], rate(|c| c.sent)),

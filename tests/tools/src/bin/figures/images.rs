@@ -28,8 +28,9 @@ pub(crate) fn figures() -> Vec<Figure> {
     import_random(&hosts.all[0], folder.path(), "base:1", 1_000 * MB);
     build_on_base(&hosts.all[0], folder.path());
     let mut figures = measure_spread(&mut hosts, "large:1", "1 GB");
-    let peaks = hosts.all.iter().map(|host| status_line(agent_pid(host), "VmHWM") * 1_024.0 / MB as f64).collect();
-    figures.push(Figure::new("1 GB: peak resident memory of an agent", "MB", [None, Some(60.0)], peaks));
+    let own_peak = |pid| (status_line(pid, "VmHWM") - status_line(pid, "RssFile")) * 1_024.0 / MB as f64;
+    let peaks = hosts.all.iter().map(agent_pid).map(own_peak).collect();
+    figures.push(Figure::new("1 GB: peak memory of an agent, without the executable", "MB", [None, Some(60.0)], peaks));
     figures.extend(measure_change(&hosts, folder.path()));
 
     import_random(&hosts.all[0], folder.path(), "medium:1", 150 * MB);

@@ -150,9 +150,9 @@ fn measure_idle_agent(hosts: &Hosts) -> [Figure; 2] {
     let before = ticks(pid);
     sleep(IDLE);
     let processor = (ticks(pid) - before) / TICKS / IDLE.as_secs_f64() * 100.0;
-    let resident = status_line(pid, "VmRSS") / 1_024.0;
+    let resident = status_line(pid, "RssAnon") / 1_024.0;
     [
-        Figure::new("idle agent with 200 containers: resident", "MiB", [Some(40.0), None], vec![resident]),
+        Figure::new("idle agent with 200 containers: own memory", "MiB", [Some(40.0), None], vec![resident]),
         Figure::new("idle agent with 200 containers: processor", "% of a core", [Some(0.5), None], vec![processor]),
     ]
 }
