@@ -10,14 +10,13 @@ use futures_util::StreamExt as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{ContainerInfo, Engine, LABEL, RETRY_PAUSE, State};
+use crate::container::calls::CALL_TIMEOUT;
 use crate::container::guard::kill_now;
 use crate::files::runs::Run;
 
 /// The pause after a container's exit before checking whether it runs again. A guess: `docker restart` takes the
 /// container's lock for the new start within milliseconds, and the check then waits for that start.
 const RESTART_BEGINS: Duration = Duration::from_millis(250);
-/// Timeout of the check whether a container runs again. A start takes a second or two on a busy host.
-const RESTART_ENDS: Duration = Duration::from_secs(10);
 /// The pause before each request for events. After the clock is set back, an earlier start answers each one at once.
 const EVENTS_PAUSE: Duration = Duration::from_millis(100);
 
@@ -36,7 +35,8 @@ impl Engine {
         loop {
             if may_restart && let Some((exit, at)) = *unconfirmed {
                 sleep_until(at + RESTART_BEGINS).await;
-                let is_running = matches!(timeout_at(at + RESTART_ENDS, self.exit_status(id)).await, Ok(Ok(None)));
+                // The check waits for the user's start, which gets as long as a start by the agent.
+                let is_running = matches!(timeout_at(at + CALL_TIMEOUT, self.exit_status(id)).await, Ok(Ok(None)));
                 if !is_running || self.is_joined(id).await {
                     return exit;
                 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use dunlin_core::contract::StartSpec;
+use dunlin_core::contract::{Exit, StartSpec};
 use dunlin_gossip::model::{AllocId, ContainerOption, Mount, MountSource, Slot, StackName, Volume, Workload};
 use dunlin_test_host::engine::{ContainerCleanup, containers, docker};
 
@@ -151,4 +151,20 @@ async fn compose_in_the_same_folder_leaves_containers_and_volumes_alone() {
         }
     }
     assert_eq!(docker(&["exec", &id, "cat", "/data/file"]).unwrap(), "kept");
+}
+
+#[tokio::test]
+async fn restart_by_hand_that_takes_fifteen_seconds_is_no_exit() {
+    let Some(image) = image("restart_by_hand_that_takes_fifteen_seconds_is_no_exit", &[]) else { return };
+    let mut host = Host::new().await;
+    let spec = web(&host, &image.name, 0);
+    let id = run(&mut host, spec).await;
+
+    let stopped_at = tokio::time::Instant::now() - Duration::from_secs(15);
+    let mut unconfirmed = Some((Exit::Code(143), stopped_at));
+    while unconfirmed.is_some() {
+        let exit = host.drivers.shared.engine.wait_for_final_exit(host.alloc(), &id, true, &mut unconfirmed);
+        let outcome = tokio::time::timeout(Duration::from_secs(1), exit).await;
+        assert!(outcome.is_err(), "{outcome:?}");
+    }
 }
