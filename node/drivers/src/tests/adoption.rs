@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::LogQuery;
+use crate::container::calls::CALL_TIMEOUT;
 use crate::keeper::record::{self, KeepSpec, SPEC};
 use crate::*;
 
@@ -41,8 +42,12 @@ pub(crate) async fn start(dir: &Path, engine: String) -> (Drivers, mpsc::Receive
 }
 
 async fn next(events: &mut mpsc::Receiver<DriverEvent>) -> DriverEvent {
+    next_within(TIMEOUT, events).await
+}
+
+async fn next_within(limit: Duration, events: &mut mpsc::Receiver<DriverEvent>) -> DriverEvent {
     loop {
-        let event = tokio::time::timeout(TIMEOUT, events.recv()).await;
+        let event = tokio::time::timeout(limit, events.recv()).await;
         match event.expect("no event in time").expect("drivers ended") {
             DriverEvent::Used { .. } | DriverEvent::Pulling { .. } | DriverEvent::Inspected { .. } => {}
             event => return event,
@@ -218,7 +223,9 @@ async fn assert_exit_reported(container: Value, hangs_on: &'static str, exit: Ex
     let (_drivers, mut events) = start(dir.path(), engine(dir.path(), json!([container]), hangs_on)).await;
     let runs = Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None };
     assert_eq!(next(&mut events).await, DriverEvent::Adopted(vec![runs]));
-    assert_eq!(next(&mut events).await, DriverEvent::Exited { alloc, attempt: 1, exit });
+    // The check for a restart by hand waits for one call, because the engine answers it only after that start.
+    let exited = next_within(CALL_TIMEOUT + TIMEOUT, &mut events).await;
+    assert_eq!(exited, DriverEvent::Exited { alloc, attempt: 1, exit });
 }
 
 /// Returns the adopted exits of three containers: one exited, one only created, and one exited in an earlier boot.
