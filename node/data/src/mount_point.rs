@@ -10,7 +10,7 @@ use std::path::Path;
 
 use crate::attributes::Attributes;
 use crate::error::{AtPath as _, CopyError};
-use crate::old_copy::{NOTE, is_dead_end, locate_entries, reopen_entries};
+use crate::old_copy::{NOTE, is_dead_end, locate_entries, reopen_databases, reopen_entries};
 use crate::root::{choose_mark_name, read_mark, write_mark};
 use crate::staging::{CopyId, DATA, are_on_different_mounts};
 use crate::tree::Entry;
@@ -48,6 +48,7 @@ pub fn install(staging: &Path, id: CopyId, place: &Path, aside: &Path) -> Result
     if is_copy(&staging.join(DATA)) {
         tracing::info!(?place, ?aside, "frees a mount point for its copy");
         reopen_entries(place)?;
+        reopen_databases(place)?;
         move_entries(place, aside)?;
         fs::rename(staging.join(DATA), &installing).and_then(|()| File::open(staging)?.sync_all()).at(staging)?;
     } else if !is_copy(&installing) {

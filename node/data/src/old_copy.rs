@@ -1,16 +1,17 @@
 //! A user's folder or file whose data has moved to another host. It stays on its host, with a note that says so.
 //!
-//! It leaves its place for a [`Link`], unless it has files of a project. In a mount point, each entry does so instead.
-//! The functions here take the place in all cases.
+//! It leaves its place for a [`Link`]. In a mount point, each entry does so instead, and in a project only the
+//! databases do. The functions here take the place in all cases.
 //!
 //! Only the data that returns replaces it, and only if the history has had it and nobody has changed it since.
 
+mod databases;
 mod entries;
 mod link;
 mod project;
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,6 +19,7 @@ use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::model::{ChangedFiles, GroupId};
 use rustix::fs::XattrFlags;
 
+pub use self::databases::{ANNOUNCEMENT as DATABASES_ANNOUNCEMENT, reopen as reopen_databases};
 pub use self::entries::{has_closed_entries, locate_entries, reopen as reopen_entries};
 pub(crate) use self::link::is_dead_end;
 pub use self::link::{Link, find_kept, reopen, resolve};
@@ -116,17 +118,26 @@ pub fn retire(
     old_since.map_or(Ok(()), |at| File::open(&note).and_then(|note| note.set_modified(at))).at(&note)
 }
 
-/// Replaces the entries of an old copy with links, if that is a mount point and no project. Nothing may read the folder
-/// as data until [`reopen_entries`].
-pub fn close_entries(place: &Path) {
+/// Closes a folder that has stayed in its place: all entries of a mount point become links, and the databases of a
+/// project do. Nothing may read the folder as data until [`reopen`].
+///
+/// `folder` is the agent's folder for old copies. `describe` gives the note of a database from its old and new path.
+pub fn close_entries(place: &Path, folder: &Path, describe: impl Fn(&Path, &Path) -> String) {
     let close = || {
-        let Some((note, noted_at)) = find_own_note(place).filter(|_| is_mount_point(place)) else { return Ok(()) };
-        // A note of version 0.5.0 would not tell its reader where the entries are.
-        let is_described = fs::read_to_string(&note).at(&note)?.contains(entries::FOLDER);
-        if !is_described || project::has_project(place).at(place)? || !project::hide_from_git(place).at(place)? {
+        let Some((note, noted_at)) = find_own_note(place) else { return Ok(()) };
+        if note != place.join(NOTE) {
             return Ok(());
         }
-        entries::close(place, noted_at)
+
+        // A note of version 0.5.0 announces neither step.
+        let text = fs::read_to_string(&note).at(&note)?;
+        if text.contains(entries::FOLDER) && is_mount_point(place) && !is_needed_in_place(place)? {
+            entries::close(place, noted_at)
+        } else if text.contains(DATABASES_ANNOUNCEMENT) {
+            databases::close(place, noted_at, folder, describe)
+        } else {
+            Ok(())
+        }
     };
     if let Err(error) = close() {
         tracing::warn!(?place, %error, "an old copy stays in its place, and is watched");
@@ -155,10 +166,24 @@ fn close_if_plain(place: &Path, folder: &Path) -> Result<bool, CopyError> {
     if may_be_bare || link::was_taken_back(place, folder)? {
         return Ok(false);
     }
-    if is_mount_point(place) || project::has_project(place).at(place)? || !project::hide_from_git(place).at(place)? {
+    if is_mount_point(place) || is_needed_in_place(place)? {
         return Ok(false);
     }
     link::close(place, folder).map(|()| true)
+}
+
+/// True if a place has a project, or files that Git tracks. Otherwise, this has Git ignore the place.
+fn is_needed_in_place(place: &Path) -> Result<bool, CopyError> {
+    Ok(project::has_project(place).at(place)? || !project::hide_from_git(place).at(place)?)
+}
+
+/// True if an entry inside an old copy may leave its place for a link.
+fn may_rename(entry: &Entry, noted_at: SystemTime) -> io::Result<bool> {
+    // A rename would hide an edit that has left the time of the content alone.
+    let hides_edit = changed_at(entry) > noted_at && entry.metadata.modified()? <= noted_at;
+    // A later file is no old data, and stays where its writer and the problem about it look for it.
+    let is_later = entry.metadata.created().is_ok_and(|created| created > noted_at);
+    Ok(!hides_edit && !is_later)
 }
 
 /// Gives a folder, a file or a link its note, unless it has one or is gone.
@@ -196,8 +221,8 @@ pub fn remove_note(place: &Path) -> Result<(), CopyError> {
     Ok(())
 }
 
-/// Visits the entries of a place, wherever they lie, except for its note and the links in a mount point. `visit` also
-/// learns whether the agent has renamed the entry.
+/// Visits the entries of a place, wherever they lie, except for the agent's notes and links. `visit` also learns
+/// whether the agent has renamed or touched the entry, so that only the time of its content tells of an edit.
 fn walk_old_copy(
     place: &Path,
     mut visit: impl FnMut(&Path, &Entry, bool) -> Result<(), CopyError>,
@@ -207,10 +232,25 @@ fn walk_old_copy(
     let private = locate_entries(place);
     let has_entries = private.is_dir();
     walk(&Entry::open_root(root).at(root)?, root, |path, entry| {
-        if path == NOTE || (has_entries && entry.metadata.is_symlink() && is_dead_end(&root.join(path))) {
+        if kept.is_some() {
+            return if path == NOTE { Ok(()) } else { visit(path, entry, path.as_os_str().is_empty()) };
+        }
+
+        let full_path = root.join(path);
+        let is_link = entry.metadata.is_symlink() && is_dead_end(&full_path);
+        if is_link && let Some(database) = databases::find_closed(&full_path) {
+            if !database.try_exists().at(&database)? {
+                return Ok(());
+            }
+            return walk(&Entry::open_root(&database).at(&database)?, &database, |inner, entry| {
+                visit(&path.iter().chain(inner).collect::<PathBuf>(), entry, inner.as_os_str().is_empty())
+            });
+        }
+        if path == NOTE || (has_entries && is_link) || databases::is_note(&full_path) {
             return Ok(());
         }
-        visit(path, entry, path.as_os_str().is_empty() && kept.is_some())
+        let is_touched = path == project::GIT_EXCLUDE || (entry.metadata.is_dir() && databases::has_closed(&full_path));
+        visit(path, entry, is_touched)
     })?;
     if !has_entries {
         return Ok(());

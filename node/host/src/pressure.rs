@@ -34,7 +34,11 @@ pub fn lock_program() -> io::Result<()> {
         }
     }
 
-    thread::Builder::new().name("load".to_owned()).spawn(move || locked.into_iter().for_each(load))?;
+    thread::Builder::new().name("load".to_owned()).spawn(move || {
+        for range in locked {
+            load(range);
+        }
+    })?;
     result
 }
 

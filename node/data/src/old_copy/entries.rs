@@ -8,12 +8,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::NOTE;
 use super::link::{is_dead_end, keep_time, put_back, replace_link, replace_with_link};
+use super::{NOTE, may_rename};
 use crate::error::{AtPath as _, CopyError};
 use crate::mount_point::is_mount_point;
 use crate::staging::Staging;
-use crate::tree::{Entry, changed_at};
+use crate::tree::Entry;
 
 /// The folder that takes the entries. It has the name of a staging folder, so that no copy includes it. The name is the
 /// same wherever the disk is mounted.
@@ -43,11 +43,8 @@ pub(super) fn close(place: &Path, noted_at: SystemTime) -> Result<(), CopyError>
     let mut names = Vec::new();
     for name in root.list().at(place)? {
         let Some(entry) = root.find(Path::new(&name), place)? else { continue };
-        // A rename would hide an edit that has left the time of the content alone.
-        let hides_edit = changed_at(&entry) > noted_at && entry.metadata.modified().at(place)? <= noted_at;
-        // A later file is no old data, and stays where its writer and the problem about it look for it.
-        let is_later = entry.metadata.created().is_ok_and(|created| created > noted_at);
-        if (entry.metadata.is_file() || entry.metadata.is_dir()) && is_data(&name) && !hides_edit && !is_later {
+        let is_plain = entry.metadata.is_file() || entry.metadata.is_dir();
+        if is_plain && is_data(&name) && may_rename(&entry, noted_at).at(place)? {
             names.push(name);
         }
     }

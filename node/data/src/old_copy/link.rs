@@ -12,7 +12,7 @@ use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::hash::hash64;
 use rustix::fs::{CWD, RenameFlags};
 
-use super::{NOTE, entries, locate_note_beside};
+use super::{NOTE, databases, entries, locate_note_beside};
 use crate::error::{AtPath as _, CopyError};
 use crate::staging::{STAGING_PREFIX, Staging, choose_staging_parent};
 
@@ -150,7 +150,7 @@ pub(crate) fn is_dead_end(path: &Path) -> bool {
 /// # Errors
 /// It cannot be renamed.
 pub fn reopen(path: &Path) -> Result<(), CopyError> {
-    let Some(link) = Link::find(path) else { return entries::reopen(path) };
+    let Some(link) = Link::find(path) else { return entries::reopen(path).and_then(|()| databases::reopen(path)) };
     let Some(private) = link.find_private_folder() else { return link.place.parent().map_or(Ok(()), entries::reopen) };
     let place = &link.place;
     let note = locate_note_beside(place);

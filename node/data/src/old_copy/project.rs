@@ -3,18 +3,21 @@
 //! No record names the folder of a project, so its files have to tell.
 
 use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::tree::Entry;
 
-/// The search for Compose files ends at this depth, or after this many entries. Both are guesses.
-const MAX_DEPTH: usize = 4;
-const MAX_ENTRIES: usize = 20_000;
+/// The search for Compose files or databases ends at this depth, or after this many entries. Both are guesses.
+pub(super) const MAX_DEPTH: usize = 4;
+pub(super) const MAX_ENTRIES: usize = 20_000;
 /// The most bytes that are read of a file in YAML, and of Git's index.
 const MAX_YAML: u64 = 64 << 10;
 const MAX_INDEX: u64 = 64 << 20;
+/// The patterns that only one checkout ignores.
+pub(super) const GIT_EXCLUDE: &str = ".git/info/exclude";
 /// Files that only keep an empty folder in a repository.
 const PLACEHOLDERS: [&[u8]; 3] = [b"/.gitignore", b"/.gitkeep", b"/.keep"];
 
@@ -44,6 +47,24 @@ pub(super) fn has_project(place: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
+/// True if one of the entries `names` of a folder is a Compose file, a Dockerfile, a file of variables or a repository.
+pub(super) fn is_top_of_project(folder: &Entry, names: &[OsString]) -> bool {
+    names.iter().any(|name| {
+        let path = Path::new(name);
+        is_project_name(&name.to_string_lossy())
+            || (is_yaml(path) && folder.open(path).is_ok_and(|entry| is_compose_file(path, &entry)))
+    })
+}
+
+/// True if the entries `names` are those of a user's home directory.
+pub(super) fn is_home_directory(names: &[OsString]) -> bool {
+    names.iter().any(|name| name == ".ssh" || name == ".profile")
+}
+
+fn is_yaml(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "yaml" || it == "yml")
+}
+
 /// True for the name of an entry that a deploy, a build or a login needs.
 fn is_project_name(name: &str) -> bool {
     matches!(name, ".git" | ".ssh" | ".profile" | "Containerfile")
@@ -53,7 +74,7 @@ fn is_project_name(name: &str) -> bool {
 
 /// True for a file in YAML that has Compose's name or its key `services`.
 pub(super) fn is_compose_file(path: &Path, entry: &Entry) -> bool {
-    if !entry.metadata.is_file() || !path.extension().is_some_and(|it| it == "yaml" || it == "yml") {
+    if !entry.metadata.is_file() || !is_yaml(path) {
         return false;
     }
     let has_services = |text: Vec<u8>| text.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"services:"));
@@ -80,12 +101,15 @@ pub(super) fn hide_from_git(place: &Path) -> io::Result<bool> {
         pattern.push(*byte);
     }
     pattern.push(b'\n');
-    let exclude = repository.open(Path::new(".git/info/exclude"))?;
+    let exclude = repository.open(Path::new(GIT_EXCLUDE))?;
     if !exclude.metadata.is_file() || exclude.has_other_names() || inner.contains(&b'\n') {
         return Ok(false);
     }
     if !fs::read(exclude.alias())?.windows(pattern.len()).any(|line| line == pattern) {
-        OpenOptions::new().append(true).open(exclude.alias())?.write_all(&pattern)?;
+        let mut file = OpenOptions::new().append(true).open(exclude.alias())?;
+        file.write_all(&pattern)?;
+        // The repository may itself be an old copy, and this is no edit by its user.
+        file.set_modified(exclude.metadata.modified()?)?;
     }
     Ok(true)
 }

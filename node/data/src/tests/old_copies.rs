@@ -1,7 +1,11 @@
 //! Tests what becomes of a user's folder or file whose data has moved.
 
+use dunlin_gossip::model::GroupId;
+
 use super::*;
 use crate::old_copy::{Link, Retirement, find_kept, find_note, find_writes, has_edits, reopen, resolve};
+
+const SQLITE: &str = "SQLite format 3\0rows";
 
 struct OldHost(TempDir);
 
@@ -27,6 +31,28 @@ impl OldHost {
         let retirement = Retirement { folder: &self.path("old-copies"), last_cut_at, awaits_point };
         old_copy::retire(&place, retirement, |kept| format!("{kept:?}")).unwrap();
         place
+    }
+
+    /// Retires a folder that stays in its place, and closes its databases.
+    fn retire_project(&self, path: &str) -> PathBuf {
+        let place = self.path(path);
+        let_stamps_settle();
+        old_copy::write_note(&place, old_copy::DATABASES_ANNOUNCEMENT).unwrap();
+        let_stamps_settle();
+        for _ in 0..2 {
+            old_copy::close_entries(&place, &self.path("old-copies"), |_, kept| format!("{kept:?}"));
+        }
+        place
+    }
+
+    /// A host whose folder `shop` is a Git checkout with a database of SQLite and one of PostgreSQL.
+    fn with_project() -> Self {
+        let host = Self::new();
+        host.write("shop/compose.yaml", "services: {}");
+        host.write("shop/.git/info/exclude", "");
+        host.write("shop/data/shop.db", SQLITE);
+        host.write("shop/pg/PG_VERSION", "18");
+        host
     }
 
     fn retire(&self, path: &str) -> PathBuf {
@@ -192,4 +218,54 @@ fn folder_that_its_user_has_taken_back_stays() {
     fs::rename(kept, &place).unwrap();
 
     assert!(host.retire("shop/data").join("rows").exists());
+}
+
+#[test]
+fn databases_of_a_project_take_no_read_or_write_and_return_whole() {
+    let host = OldHost::with_project();
+    let place = host.retire_project("shop");
+
+    assert!(fs::read(place.join("data/shop.db")).is_err());
+    assert!(fs::write(place.join("data/shop.db"), "").is_err());
+    assert!(fs::read(place.join("pg/PG_VERSION")).is_err());
+    assert_eq!(fs::read_to_string(place.join("data/rows")).unwrap(), "one");
+    assert_eq!(find_note(&place.join("pg")), Some(place.join("pg.DUNLIN-MOVED.txt")));
+    assert_eq!(list_writes(&place), [] as [PathBuf; 0]);
+    old_copy::record_saved(&place, GroupId(1)).unwrap();
+    assert!(old_copy::is_replaceable(&place, GroupId(1)));
+
+    reopen(&place).unwrap();
+    assert_eq!(fs::read_to_string(place.join("data/shop.db")).unwrap(), SQLITE);
+    assert_eq!(fs::read_dir(place.join("data")).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(place.join("pg")).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(host.path("old-copies")).unwrap().count(), 0);
+}
+
+#[test]
+fn write_to_an_open_database_of_a_project_is_found_and_kept() {
+    let host = OldHost::with_project();
+    let mut open = File::options().append(true).open(host.path("shop/data/shop.db")).unwrap();
+    let place = host.retire_project("shop");
+    old_copy::record_saved(&place, GroupId(1)).unwrap();
+    let_stamps_settle();
+    open.write_all(b"late").unwrap();
+
+    assert_eq!(list_writes(&place), [place.join("data/shop.db")]);
+    assert!(!old_copy::is_replaceable(&place, GroupId(1)));
+}
+
+#[test]
+fn databases_that_others_may_use_stay() {
+    let tracked = b"DIRC\0\0\0\x02\0\x0cdata/shop.db";
+    let cases = [("shop/.profile", &b""[..]), ("shop/data/compose.yaml", b""), ("shop/.git/index", tracked)];
+    for (path, content) in cases {
+        let host = OldHost::with_project();
+        host.write(path, content);
+        assert!(host.retire_project("shop").join("data/shop.db").is_file(), "{path}");
+    }
+
+    let host = OldHost::with_project();
+    host.write("stacks/blog/compose.yaml", "services: {}");
+    host.write("stacks/blog.db", SQLITE);
+    assert!(host.retire_project("stacks").join("blog.db").is_file(), "a folder of projects");
 }

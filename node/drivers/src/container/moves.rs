@@ -114,6 +114,7 @@ impl Arrival {
             return copy.hold_files(|| self.install_at_mount_point(&destination, mounted, dirs));
         }
         if is_dispensable(name, self.seal.group, &destination, staging) {
+            old_copy::reopen_databases(&destination).map_err(permanent)?;
             let present = old_copy::find_kept(&destination).unwrap_or_else(|| destination.clone());
             // The services need not wait for its deletion: the holder clears it once the next standby is current.
             copy.absorb(&present, &staging.with_added_extension("old")).map_err(permanent)?;

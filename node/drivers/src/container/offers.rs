@@ -456,12 +456,17 @@ impl Drivers {
             let Some((path, _)) = locate(&docker, present.as_ref().unwrap_or(name)).await? else { continue };
             let place = tokio::fs::canonicalize(&path).await.map_err(permanent)?;
             let checked = place.clone();
-            let has_data = move || match mount_point::is_mount_point(&checked) {
-                true if must_be_unused && old_copy::has_closed_entries(&checked) => {
-                    old_copy::reopen_entries(&checked).map(|()| true)
+            let has_data = move || {
+                if must_be_unused {
+                    old_copy::reopen_databases(&checked)?;
                 }
-                true => Ok(!mount_point::is_unused(&checked)),
-                false => dunlin_data::is_occupied(&checked),
+                match mount_point::is_mount_point(&checked) {
+                    true if must_be_unused && old_copy::has_closed_entries(&checked) => {
+                        old_copy::reopen_entries(&checked).map(|()| true)
+                    }
+                    true => Ok(!mount_point::is_unused(&checked)),
+                    false => dunlin_data::is_occupied(&checked),
+                }
             };
             if on_thread(has_data).await?.map_err(permanent)? {
                 found.push((name.clone(), place));

@@ -10,7 +10,7 @@ use dunlin_core::contract::{MoveFailure, StartSpec};
 use dunlin_core::text::quoted;
 use dunlin_core::view::mounts::{is_listed_cache, normalize};
 use dunlin_data::mount_point;
-use dunlin_data::old_copy::{self, Link, Retirement};
+use dunlin_data::old_copy::{self, DATABASES_ANNOUNCEMENT, Link, NOTE, Retirement};
 use dunlin_data::{CopyError, GroupCopy};
 use dunlin_gossip::model::{GroupId, MountSource, Slot, VolumeName};
 
@@ -39,18 +39,42 @@ fn format_note(name: &VolumeName, host: &str, to: &str, kept: Option<&Path>) -> 
     );
     let place = resolve(&name.0);
     if mount_point::is_mount_point(&place) {
-        return opening + &describe_mount_point(&place);
+        return opening + &describe_mount_point(&place) + &describe_databases(&place);
     }
-    let Some(kept) = kept else {
-        return opening
-            + "Files that you put here reach no service; `dunlin problems` names them.\n\
-               Take what you need before you delete the old copy. To use it anyway, delete this note.\n";
-    };
+    if let Some(kept) = kept {
+        return opening + &describe_link(&place, kept);
+    }
+    let databases = if place.is_dir() { describe_databases(&place) } else { String::new() };
+    format!(
+        "{opening}Files that you put here reach no service; `dunlin problems` names them.\n\
+         Take what you need before you delete the old copy. To use it anyway, delete this note.\n{databases}"
+    )
+}
+
+fn describe_databases(place: &Path) -> String {
+    let place = quoted(&place.to_string_lossy());
+    format!(
+        "\n{DATABASES_ANNOUNCEMENT} that lead nowhere, so that no backup job reads their old rows.\n\
+         A note beside each says how to use or delete it.\n\
+         List those notes:           find {place} -name '*.{NOTE}'\n"
+    )
+}
+
+fn format_database_note(place: &Path, kept: &Path) -> String {
+    "dunlin has moved this database to another host, with the folder around it.\n\
+     See where the data is now:  dunlin volume ls\n\
+     \n"
+    .to_owned()
+        + &describe_link(place, kept)
+}
+
+/// Explains the link at `place`. `kept` is the new path of the old copy.
+fn describe_link(place: &Path, kept: &Path) -> String {
     let place = quoted(&place.to_string_lossy());
     let private = quoted(&kept.parent().unwrap_or(kept).to_string_lossy());
     let kept = quoted(&kept.to_string_lossy());
     format!(
-        "{opening}The path is now a link that leads nowhere, so that programs which still use it fail.\n\
+        "The path is now a link that leads nowhere, so that programs which still use it fail.\n\
          \n\
          Delete the old copy:        sudo rm -r {private}\n\
          Then free the path:         rm {place}  # and delete this note\n\
@@ -64,7 +88,7 @@ fn describe_mount_point(place: &Path) -> String {
     format!(
         "Files that you put here reach no service; `dunlin problems` names them.\n\
          The old files become links that lead nowhere, so that programs which still use them fail.\n\
-         They stay as they are if the folder has a Compose file, a Dockerfile or a Git checkout.\n\
+         Only databases do if the folder has a Compose file, a Dockerfile or a Git checkout.\n\
          \n\
          First remove the links:     sudo find {place} -maxdepth 1 -lname '/proc/moved-by-dunlin/*' -delete\n\
          Then delete the old copy:   sudo rm -r {entries}  # and delete this note\n\
@@ -177,7 +201,7 @@ impl Drivers {
             let place = resolve(&name.0);
             old_copy::retire(&place, retirement, |kept| format_note(&name, &host, &to, kept))?;
             if stage == OldCopyStage::GetsNoPoint {
-                old_copy::close_entries(&place);
+                old_copy::close_entries(&place, &folder, format_database_note);
             }
             Ok::<_, CopyError>(())
         };
@@ -202,7 +226,7 @@ impl Drivers {
             let release = move || {
                 if belongs_to_user(&name, &dirs) {
                     let place = resolve(&name.0);
-                    old_copy::close_entries(&place);
+                    old_copy::close_entries(&place, &dirs.old_copies(), format_database_note);
                     return old_copy::record_saved(&place, group).map_err(io::Error::other);
                 }
                 copy.absorb(&path, &find_places(&name, group, &info, &dirs).1).map_err(io::Error::other)?;
