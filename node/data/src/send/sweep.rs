@@ -24,13 +24,16 @@ pub(super) const MIN_SLICE: usize = 4_096;
 const PERIOD: Duration = Duration::from_secs(15);
 /// The slices of all large groups of a host together take one part in this many of the time.
 const TIME_SHARE: u32 = 20;
+/// The part of the time for a group in which the sweep has found a write.
+const SILENT_WRITER_TIME_SHARE: u32 = 4;
 /// The longest time by which a slice delays its cut.
 const MAX_SLICE_TIME: Duration = Duration::from_secs(1);
 /// The time limit applies only after this many entries, so that each slice makes progress.
 const UNTIMED_ENTRIES: usize = 128;
 /// The time limit for a whole pass in a cut that an update or a backup waits for.
 const AWAITED_TIME: Duration = Duration::from_secs(2);
-/// The sweep makes a copy look at most this old, because a lag of a minute would cost a huge tree its failover.
+/// Until the sweep finds a write, it makes a copy look at most this old. Most huge trees have no writer that needs it,
+/// and a lag of a minute would cost them their failover.
 const MAX_AGE: Duration = Duration::from_secs(30);
 /// The most files of a root that each round looks at because they have changed without an event.
 const MAX_UNANNOUNCED: usize = 1_024;
@@ -75,6 +78,8 @@ pub(super) struct Sweep {
     has_warned: bool,
     /// True if the changes since the last cut may include one that only the sweep has found.
     has_unannounced_change: bool,
+    /// True once the sweep has found a change without an event in this stream.
+    has_silent_writer: bool,
     /// A clone of `LARGE_SWEEPS`, while this sweep is one of them.
     time_share: Option<Arc<()>>,
     /// The moment of the last cut.
@@ -94,6 +99,7 @@ impl Sweep {
             has_hurried: false,
             has_warned: false,
             has_unannounced_change: false,
+            has_silent_writer: false,
             time_share: None,
             cut_at: now,
             cut_date: now,
@@ -123,7 +129,7 @@ impl Sweep {
             // The copy ages until the next cut, which probably takes as long as this one.
             let interval = moment.saturating_duration_since(self.cut_at);
             let age = moment.saturating_duration_since(self.covers_since().max(self.cut_date));
-            date -= age.min(MAX_AGE.saturating_sub(interval));
+            date -= if self.has_silent_writer { age } else { age.min(MAX_AGE.saturating_sub(interval)) };
         }
 
         self.has_hurried = false;
@@ -207,7 +213,8 @@ impl Sender {
         let changed = self.compare_stamps(allowance, began)?;
 
         // The first pass lasts as long as the first copy of the data.
-        if self.sweep.position.pass > 2 && self.sweep.covers_since() + MAX_AGE < began && !self.sweep.has_warned {
+        let is_slow = self.sweep.position.pass > 2 && self.sweep.covers_since() + MAX_AGE < began;
+        if is_slow && !self.sweep.has_silent_writer && !self.sweep.has_warned {
             self.sweep.has_warned = true;
             let path = &self.sources[0].path;
             let took = self.sweep.covers_since().elapsed();
@@ -264,7 +271,8 @@ impl Sender {
         let due = (count as f64 * pause.div_duration_f64(PERIOD)) as usize;
         self.sweep.time_share = (count > MIN_SLICE).then(|| Arc::clone(&LARGE_SWEEPS));
         let sharers = self.sweep.time_share.as_ref().map_or(1, |share| Arc::strong_count(share) as u32 - 1);
-        let deadline = Some(now + (pause / (TIME_SHARE * sharers)).min(MAX_SLICE_TIME));
+        let share = if self.sweep.has_silent_writer { SILENT_WRITER_TIME_SHARE } else { TIME_SHARE };
+        let deadline = Some(now + (pause / (share * sharers)).min(MAX_SLICE_TIME));
         Allowance { entries: due.max(self.min_slice), deadline, used: 0 }
     }
 
@@ -291,6 +299,7 @@ impl Sender {
             source.add_hint(path, Hint::Touched);
         }
         self.sweep.has_unannounced_change |= has_found;
+        self.sweep.has_silent_writer |= has_found;
         Ok(has_found)
     }
 
@@ -339,5 +348,14 @@ mod tests {
         let interval = 10 * SECOND;
         let dates: Vec<Instant> = (1..=10).map(|cut| sweep.date_cut(start + cut * interval, false)).collect();
         assert_eq!(start + 11 * interval - dates[9], MAX_AGE);
+    }
+
+    #[test]
+    fn slow_pass_counts_in_full_beside_a_silent_writer() {
+        let start = Instant::now();
+        let mut sweep = Sweep { is_active: true, has_silent_writer: true, ..Sweep::new(start) };
+        for cut in 1..=10 {
+            assert_eq!(sweep.date_cut(start + cut * 10 * SECOND, false), start);
+        }
     }
 }
