@@ -61,6 +61,7 @@ use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, GroupId, HostFault, Probe, StopPolicy, Workload};
 use dunlin_host::gpus::Gpu;
+use dunlin_host::process_ids;
 pub use faults::Faults;
 use files::AllocDirs;
 use futures_util::StreamExt;
@@ -293,6 +294,10 @@ impl Drivers {
                     let began = std::time::Instant::now();
                     let outcome = match shared.probe(alloc, &probe, target, timeout).await {
                         ProbeOutcome::Failed(_) if shared.engine.freezes.excuses_check(began) => ProbeOutcome::Unknown,
+                        // A replica that is stopped for this could not start again.
+                        ProbeOutcome::Failed(_) if matches!(probe, Probe::Command(_)) && process_ids::are_used_up() => {
+                            ProbeOutcome::Unknown
+                        }
                         outcome => outcome,
                     };
                     shared.emit(DriverEvent::Probed { alloc, token, outcome }).await;

@@ -13,6 +13,7 @@ pub mod lookup;
 pub mod open_files;
 pub mod patience;
 pub mod pressure;
+pub mod process_ids;
 pub mod sockets;
 pub mod space;
 

@@ -37,8 +37,11 @@ impl Program {
         let stdin = child.stdin.take();
         // A second thread writes, since the program may fill its output pipes before it has read everything.
         let output = std::thread::scope(|scope| {
-            scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
-            child.wait_with_output()
+            let write = || stdin.map(|mut stdin| stdin.write_all(input.as_bytes()));
+            let writer = std::thread::Builder::new().spawn_scoped(scope, write);
+            // Without that thread, the program sees an empty input and exits.
+            let output = child.wait_with_output();
+            writer.and(output)
         });
         let output = output.map_err(|error| failed(error.to_string()))?;
         if output.status.success() {
