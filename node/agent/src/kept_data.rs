@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use dunlin_core::view::service_key;
-use dunlin_data::old_copy::{find_kept, find_last_change, has_closed_entries};
+use dunlin_data::old_copy::{find_kept, find_last_change, has_closed_entries, list_closed_databases};
 use dunlin_drivers::removal::{list_engine_data, remove_volume};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Fate, Home, MountSource, OldData, Service, VolumeName};
@@ -52,7 +52,8 @@ impl Inventory {
             if let Some(home) = home {
                 unique.extend((home.node == me).then(|| name.0.clone()));
                 let place = Path::new(&name.0);
-                let is_here = !name.is_folder() || find_kept(place).is_some() || has_closed_entries(place);
+                let is_closed = || has_closed_entries(place) || !list_closed_databases(place).is_empty();
+                let is_here = !name.is_folder() || find_kept(place).is_some() || is_closed();
                 inventory.names.extend(is_here.then_some(name.0));
             }
         }
@@ -108,6 +109,8 @@ pub struct KeptItem {
     pub is_from_compose: bool,
     /// The present path of a folder whose old copy has left its place.
     pub renamed_to: Option<PathBuf>,
+    /// The present paths of the databases that have left a folder.
+    pub databases: Vec<PathBuf>,
 }
 
 /// The cluster's data that a host still has outside its data directory.
@@ -150,7 +153,8 @@ pub fn list(data: &Path) -> Result<KeptData, UninstallError> {
         if let Some(place) = place {
             let is_from_compose = engine.as_ref().is_some_and(|engine| engine.from_compose.contains(&name.0));
             let is_old_copy = inventory.is_old_copy(&name, place);
-            kept.items.push(KeptItem { name, is_old_copy, is_from_compose, renamed_to });
+            let databases = list_closed_databases(place).into_values().filter(|path| path.exists()).collect();
+            kept.items.push(KeptItem { name, is_old_copy, is_from_compose, renamed_to, databases });
         }
     }
     kept.copies = engine.and_then(|engine| engine.copies);

@@ -10,6 +10,7 @@ mod entries;
 mod link;
 mod project;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,9 @@ use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::model::{ChangedFiles, GroupId};
 use rustix::fs::XattrFlags;
 
-pub use self::databases::{ANNOUNCEMENT as DATABASES_ANNOUNCEMENT, reopen as reopen_databases};
+pub use self::databases::{
+    ANNOUNCEMENT as DATABASES_ANNOUNCEMENT, list_closed as list_closed_databases, reopen as reopen_databases,
+};
 pub use self::entries::{has_closed_entries, locate_entries, reopen as reopen_entries};
 pub(crate) use self::link::is_dead_end;
 pub use self::link::{Link, find_kept, reopen, resolve};
@@ -231,25 +234,28 @@ fn walk_old_copy(
     let root = kept.as_deref().unwrap_or(place);
     let private = locate_entries(place);
     let has_entries = private.is_dir();
+    let closed = list_closed_databases(root);
+    let notes: BTreeSet<PathBuf> = closed.keys().map(|database| locate_note_beside(database)).collect();
+    let parents: BTreeSet<&Path> = closed.keys().filter_map(|database| database.parent()).collect();
+
     walk(&Entry::open_root(root).at(root)?, root, |path, entry| {
         if kept.is_some() {
             return if path == NOTE { Ok(()) } else { visit(path, entry, path.as_os_str().is_empty()) };
         }
 
-        let full_path = root.join(path);
-        let is_link = entry.metadata.is_symlink() && is_dead_end(&full_path);
-        if is_link && let Some(database) = databases::find_closed(&full_path) {
-            if !database.try_exists().at(&database)? {
+        if let Some(database) = closed.get(path) {
+            if !database.try_exists().at(database)? {
                 return Ok(());
             }
-            return walk(&Entry::open_root(&database).at(&database)?, &database, |inner, entry| {
+            return walk(&Entry::open_root(database).at(database)?, database, |inner, entry| {
                 visit(&path.iter().chain(inner).collect::<PathBuf>(), entry, inner.as_os_str().is_empty())
             });
         }
-        if path == NOTE || (has_entries && is_link) || databases::is_note(&full_path) {
+        let is_entry_link = has_entries && entry.metadata.is_symlink() && is_dead_end(&root.join(path));
+        if path == NOTE || is_entry_link || notes.contains(path) {
             return Ok(());
         }
-        let is_touched = path == project::GIT_EXCLUDE || (entry.metadata.is_dir() && databases::has_closed(&full_path));
+        let is_touched = path == project::GIT_EXCLUDE || parents.contains(path);
         visit(path, entry, is_touched)
     })?;
     if !has_entries {

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::link::{is_dead_end, keep_time, put_back, replace_link, replace_with_link};
+use super::link::{REOPENING, is_dead_end, keep_time, put_back, replace_link, replace_with_link};
 use super::{NOTE, may_rename};
 use crate::error::{AtPath as _, CopyError};
 use crate::mount_point::is_mount_point;
@@ -84,6 +84,7 @@ pub fn reopen(place: &Path) -> Result<(), CopyError> {
         return Ok(());
     }
 
+    let _turn = REOPENING.lock();
     let names = Entry::open_root(place).and_then(|root| root.list()).at(place)?;
     let is_link = |name: &OsString| {
         let path = place.join(name);

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use dunlin_atomic_file::ignore_missing;
 use dunlin_gossip::hash::hash64;
+use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags};
 
 use super::{NOTE, databases, entries, locate_note_beside};
@@ -23,6 +24,10 @@ const FILE: &str = "file";
 const FOLDER: &str = "folder";
 /// The most links in a path, as in Linux.
 const MAX_LINKS: usize = 40;
+
+/// Held while data returns to its place. Two services that share an old copy may start at once, and the second must not
+/// delete the data that the first has just put in place of the link.
+pub(super) static REOPENING: Mutex<()> = Mutex::new(());
 
 /// The link that has replaced an old copy, as found on the way to some path.
 #[derive(Debug)]
@@ -152,6 +157,10 @@ pub(crate) fn is_dead_end(path: &Path) -> bool {
 pub fn reopen(path: &Path) -> Result<(), CopyError> {
     let Some(link) = Link::find(path) else { return entries::reopen(path).and_then(|()| databases::reopen(path)) };
     let Some(private) = link.find_private_folder() else { return link.place.parent().map_or(Ok(()), entries::reopen) };
+    let _turn = REOPENING.lock();
+    if !is_dead_end(&link.place) {
+        return Ok(());
+    }
     let place = &link.place;
     let note = locate_note_beside(place);
 
@@ -211,7 +220,8 @@ pub(super) fn put_back(kept: &Path, place: &Path) -> io::Result<()> {
 pub(super) fn keep_time(from: &Path, to: &Path, step: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let before = fs::symlink_metadata(from)?;
     step()?;
-    if before.is_dir() {
+    // A needless restore would change the time of the folder's last change.
+    if before.is_dir() && fs::symlink_metadata(to).and_then(|after| after.modified()).ok() != Some(before.modified()?) {
         let _counts_as_edit = File::open(to).and_then(|folder| folder.set_modified(before.modified()?));
     }
     Ok(())

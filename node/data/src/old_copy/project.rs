@@ -125,7 +125,7 @@ fn is_tracked(index: &[u8], path: &[u8]) -> bool {
     index.get(7) == Some(&4) || fields.any(|(length, name)| usize::from(*length) == name.len() && is_match(name))
 }
 
-fn read_start(entry: &Entry, most: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read_start(entry: &Entry, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if entry.metadata.is_file() {
         entry.open_for_reading()?.take(most).read_to_end(&mut bytes)?;

@@ -239,6 +239,25 @@ fn databases_of_a_project_take_no_read_or_write_and_return_whole() {
     assert_eq!(fs::read_dir(place.join("data")).unwrap().count(), 2);
     assert_eq!(fs::read_dir(place.join("pg")).unwrap().count(), 1);
     assert_eq!(fs::read_dir(host.path("old-copies")).unwrap().count(), 0);
+    assert!(!has_edits(&place).unwrap());
+
+    host.retire_project("shop");
+    assert!(fs::read(place.join("data/shop.db")).is_err(), "the second time");
+}
+
+#[test]
+fn databases_return_to_a_project_without_its_note_for_several_starts_at_once() {
+    let host = OldHost::with_project();
+    let place = host.retire_project("shop");
+    old_copy::remove_note(&place).unwrap();
+
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| reopen(&place).unwrap());
+        }
+    });
+    assert_eq!(fs::read_to_string(place.join("data/shop.db")).unwrap(), SQLITE);
+    assert_eq!(fs::read_to_string(place.join("pg/PG_VERSION")).unwrap(), "18");
 }
 
 #[test]
@@ -252,6 +271,8 @@ fn write_to_an_open_database_of_a_project_is_found_and_kept() {
 
     assert_eq!(list_writes(&place), [place.join("data/shop.db")]);
     assert!(!old_copy::is_replaceable(&place, GroupId(1)));
+    reopen(&place).unwrap();
+    assert!(has_edits(&place).unwrap());
 }
 
 #[test]
@@ -261,7 +282,9 @@ fn databases_that_others_may_use_stay() {
     for (path, content) in cases {
         let host = OldHost::with_project();
         host.write(path, content);
-        assert!(host.retire_project("shop").join("data/shop.db").is_file(), "{path}");
+        let place = host.retire_project("shop");
+        assert!(place.join("data/shop.db").is_file(), "{path}");
+        assert!(!has_edits(&place).unwrap(), "{path}");
     }
 
     let host = OldHost::with_project();

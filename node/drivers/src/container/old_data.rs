@@ -55,13 +55,14 @@ fn describe_databases(place: &Path) -> String {
     let place = quoted(&place.to_string_lossy());
     format!(
         "\n{DATABASES_ANNOUNCEMENT} that lead nowhere, so that no backup job reads their old rows.\n\
-         A note beside each says how to use or delete it.\n\
+         A note beside each says how to use or delete it. Follow those before you delete this one.\n\
          List those notes:           find {place} -name '*.{NOTE}'\n"
     )
 }
 
 fn format_database_note(place: &Path, kept: &Path) -> String {
     "dunlin has moved this database to another host, with the folder around it.\n\
+     Files beside it that end in -wal, -shm or -journal belong to it. Delete them if you delete it.\n\
      See where the data is now:  dunlin volume ls\n\
      \n"
     .to_owned()
@@ -88,9 +89,9 @@ fn describe_mount_point(place: &Path) -> String {
     format!(
         "Files that you put here reach no service; `dunlin problems` names them.\n\
          The old files become links that lead nowhere, so that programs which still use them fail.\n\
-         Only databases do if the folder has a Compose file, a Dockerfile or a Git checkout.\n\
+         They stay if the folder has a Compose file, a Dockerfile or a Git checkout; skip these commands then.\n\
          \n\
-         First remove the links:     sudo find {place} -maxdepth 1 -lname '/proc/moved-by-dunlin/*' -delete\n\
+         First remove the links:     sudo find {place} -maxdepth 1 -lname '/proc/moved-by-dunlin/*.old/*' -delete\n\
          Then delete the old copy:   sudo rm -r {entries}  # and delete this note\n\
          Or use it without dunlin:   sudo find {entries} -mindepth 1 -maxdepth 1 -exec mv -n -t {place} {{}} +  \
          # and delete this note\n"

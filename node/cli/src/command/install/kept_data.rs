@@ -62,6 +62,9 @@ pub(super) fn wipe_and_list(data_dir: &Path, to_wipe: Option<&ConfirmedVolumes>)
         let kind = if name.is_folder() { "folder" } else { "volume" };
         let place = item.renamed_to.as_ref().map(|path| format!(" as {}", path.display())).unwrap_or_default();
         render::print_line(&format!("kept {age}{kind} {name}{place}{why}"))?;
+        for database in &item.databases {
+            render::print_line(&format!("kept a database of {name} as {}", database.display()))?;
+        }
     }
 
     if let Some(copies) = &kept.copies {
