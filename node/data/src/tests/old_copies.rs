@@ -251,7 +251,7 @@ fn databases_return_to_a_project_without_its_note_for_several_starts_at_once() {
     let place = host.retire_project("shop");
     old_copy::remove_note(&place).unwrap();
 
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| reopen(&place).unwrap());
         }
