@@ -260,6 +260,8 @@ bugs! {
     ScaleDownLeavesOne = "scale-down-leaves-one",
     /// All slots switch to a new revision at once, so the service is unavailable during the rollout.
     RolloutAllAtOnce = "rollout-all-at-once",
+    /// An update or a drain stops a ready replica, however many other slots are not ready (P17).
+    UnreadyIgnored = "unready-ignored",
     /// A failed rollout is not rolled back, although the service requests rollback.
     RollbackForgotten = "rollback-forgotten",
     /// A rollout does not wait for its canary slots and updates the other slots at once.

@@ -19,6 +19,7 @@ use super::stand_in;
 use crate::allocation::OwnAllocation;
 use crate::nodes::drain;
 use crate::poison;
+use crate::rollout::StopCause;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::InForce;
@@ -95,7 +96,7 @@ impl Scheduler {
             return Judgement::Stop(misfit.to_string());
         }
         let is_leaving = cluster.view.is_leaving(cluster.me, record);
-        if is_leaving && let Some(judgement) = self.judge_leaving(cluster, record, current) {
+        if is_leaving && let Some(judgement) = self.judge_leaving(cluster, record, current, now) {
             return judgement;
         }
         match find_rivals(cluster, id, own, current, now) {
@@ -127,7 +128,13 @@ impl Scheduler {
     }
 
     /// Judges an allocation that must leave this node. None if it does not stop yet.
-    fn judge_leaving(&self, cluster: Snapshot<'_>, record: &Allocation, current: &InForce) -> Option<Judgement> {
+    fn judge_leaving(
+        &mut self,
+        cluster: Snapshot<'_>,
+        record: &Allocation,
+        current: &InForce,
+        now: Instant,
+    ) -> Option<Judgement> {
         let is_overdue = self.draining.is_overdue();
         if current.service.mode.job().is_some() && record.phase != Phase::Pending && !is_overdue {
             return None;
@@ -144,10 +151,17 @@ impl Scheduler {
         }
         // A replica that must never run twice, or that serves no clients, stops before its successor is ready.
         let goes_first = matches!(current.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
-        let (node, _) = drain::successors(cluster.view, &record.replica).find(|(_, other)| {
-            // A claim at an old revision does not count as the successor of one at the current revision.
-            (other.revision == current.revision || record.revision != current.revision) && (other.ready || goes_first)
-        })?;
+        // A claim at an old revision does not count as the successor of one at the current revision.
+        let successors = drain::successors(cluster.view, &record.replica)
+            .filter(|(_, other)| other.revision == current.revision || record.revision != current.revision);
+        let (is_replaced, node) =
+            successors.map(|(node, other)| (other.ready && cluster.view.is_known_alive(node), node)).max()?;
+        if !is_replaced && !goes_first {
+            return None;
+        }
+        if !is_replaced && record.ready && self.delays_stop(cluster.view, &record.replica, StopCause::Drain, now) {
+            return None;
+        }
         if !goes_first && drain::group_waits_on(cluster.view, &record.replica.service, cluster.me) {
             return None;
         }
@@ -174,6 +188,10 @@ impl Scheduler {
             if let Some(judgement) = wait_for_image(cluster, own, current, has_successor) {
                 return judgement;
             }
+            let has_new_needs = own.spec().is_none_or(|old| !has_same_needs(old, &current.service.spec));
+            if own.record.ready && self.delays_stop(cluster.view, replica, StopCause::Update { has_new_needs }, now) {
+                return Judgement::Keep;
+            }
         }
         if has_successor {
             stop("the new revision goes to another node")
@@ -185,6 +203,14 @@ impl Scheduler {
             stop(CANNOT_REPLACE)
         }
     }
+}
+
+/// True if two revisions ask the same of a node, so that one fits where the other has run.
+fn has_same_needs(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    old.reservation == new.reservation
+        && old.constraints == new.constraints
+        && old.placing == new.placing
+        && old.ports == new.ports
 }
 
 /// Keeps an ended allocation, unless the users of its volumes need its container on another node.
@@ -286,7 +312,8 @@ fn find_rivals(cluster: Snapshot<'_>, id: AllocId, own: &OwnAllocation, current:
             return Rivals::Winner(node);
         }
         if is_old && other.revision == current.revision && found != Rivals::SuccessorReady {
-            found = if other.is_updated() { Rivals::SuccessorReady } else { Rivals::SuccessorStarting };
+            let is_ready = other.is_updated() && view.is_known_alive(node);
+            found = if is_ready { Rivals::SuccessorReady } else { Rivals::SuccessorStarting };
         }
     }
     found

@@ -106,8 +106,9 @@ pub(crate) struct Attempt {
 impl Scheduler {
     /// Begins a replica's wait if it needs an owner, and ends the wait otherwise.
     pub(crate) fn check_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, now: Instant) {
-        if self.revision_to_claim(cluster, replica, now).is_some() {
+        if let Some(current) = self.revision_to_claim(cluster, replica, now) {
             self.schedule.begin_wait(replica, now);
+            self.schedule.record_owner(replica, cluster.view.is_taken(replica, current.revision), now);
         } else {
             self.schedule.cancel_wait(replica, now);
         }

@@ -25,6 +25,9 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a plan, per node that it examined. The next plan handles all changes from the pause together. That
 /// matters when many nodes fail together and are detected one by one.
 const PLAN_PAUSE: Duration = Duration::from_micros(100);
+/// A replica that has had no owner for this long counts as one that fits nowhere, whatever the plans say. Not every
+/// node plans every replica. The time is longer than the hold of an isolated node.
+const UNOWNED_TIMEOUT: Duration = Duration::from_secs(60);
 /// From this many marks on, repetitions are dropped before the list grows.
 const MANY_MARKS: usize = 1_024;
 
@@ -72,6 +75,8 @@ struct Wait {
     assigned_at: Option<Instant>,
     /// When the last search for victims took place, if it failed.
     failed_search_at: Option<Instant>,
+    /// Since when it has had no owner. None while an old or a leaving claim covers it.
+    unowned_since: Option<Instant>,
 }
 
 /// The work list.
@@ -137,8 +142,26 @@ impl Schedule {
             is_expected: false,
             assigned_at: None,
             failed_search_at: None,
+            unowned_since: None,
         };
         self.waiting.add(replica, wait, now);
+    }
+
+    /// Records whether a waiting replica still has an owner.
+    pub(super) fn record_owner(&mut self, replica: &ReplicaKey, has_owner: bool, now: Instant) {
+        if let Some(wait) = self.waiting.get_mut(replica) {
+            wait.unowned_since = if has_owner { None } else { wait.unowned_since.or(Some(now)) };
+        }
+    }
+
+    /// True if a replica has no owner, and none is to be expected. With `needs_fresh_plan`, a plan counts only if
+    /// nothing has changed since.
+    pub(super) fn is_unplaceable(&self, replica: &ReplicaKey, needs_fresh_plan: bool, now: Instant) -> bool {
+        let Some(wait) = self.waiting.get(replica) else { return false };
+        let Some(since) = wait.unowned_since else { return false };
+        let is_fresh = self.sweep_at.is_none() && self.waiting.due_at(replica).is_none_or(|at| at > now);
+        let has_no_node = wait.placement.has_no_node && wait.preemptors.has_no_node;
+        since + UNOWNED_TIMEOUT <= now || (has_no_node && (is_fresh || !needs_fresh_plan))
     }
 
     /// Ends the wait of a replica that this node has claimed.
@@ -350,6 +373,34 @@ mod tests {
         assert_eq!(schedule.take_dirty(2), BTreeSet::from([replica(1), replica(2)]));
         assert_eq!(schedule.take_dirty(2), BTreeSet::from([replica(3)]));
         assert!(!schedule.has_dirty());
+    }
+
+    #[test]
+    fn replica_is_unplaceable_until_the_cluster_changes() {
+        let mut schedule = Schedule::default();
+        let now = Instant::from_millis(1_000);
+        schedule.begin_wait(&replica(1), now);
+        schedule.record_owner(&replica(1), false, now);
+        assert!(!schedule.is_unplaceable(&replica(1), true, now), "no plan has seen it");
+
+        assert_eq!(schedule.take_due(now, 9), [replica(1)]);
+        schedule.park(&replica(1));
+        assert!(schedule.is_unplaceable(&replica(1), true, now));
+
+        schedule.sweep(now);
+        assert!(!schedule.is_unplaceable(&replica(1), true, now));
+    }
+
+    #[test]
+    fn unplanned_replica_is_unplaceable_a_minute_after_it_lost_its_owner() {
+        let mut schedule = Schedule::default();
+        let at = |seconds: u64| Instant::from_millis(seconds * 1_000);
+        schedule.begin_wait(&replica(1), at(0));
+        schedule.record_owner(&replica(1), true, at(0));
+        schedule.record_owner(&replica(1), false, at(100));
+        schedule.record_owner(&replica(1), false, at(130));
+        assert!(!schedule.is_unplaceable(&replica(1), true, at(159)));
+        assert!(schedule.is_unplaceable(&replica(1), true, at(160)));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::schedule::Schedule;
 use super::stand_in::StandIns;
 use crate::allocation::{OwnAllocation, OwnAllocations, earliest};
 use crate::nodes::drain::Draining;
-use crate::rollout::Turns;
+use crate::rollout::{StopCause, Turns};
 use crate::snapshot::Snapshot;
 use crate::view::View;
 
@@ -227,6 +227,22 @@ impl Scheduler {
         self.turns.is_revision_awaited(service)
     }
 
+    /// True if an own ready replica must keep running for now, because too many other slots are not ready.
+    pub(crate) fn delays_stop(&mut self, view: &View, replica: &ReplicaKey, cause: StopCause, now: Instant) -> bool {
+        self.turns.holds(view, replica, cause, |other| self.schedule.is_unplaceable(other, true, now), now)
+    }
+
+    /// The slot for which the stop of a ready replica would wait, for people. Queries have no clock, so timeouts do not
+    /// count.
+    pub(crate) fn find_awaited(&self, view: &View, replica: &ReplicaKey, cause: StopCause) -> Option<ReplicaKey> {
+        self.turns.find_awaited(view, replica, cause, |other| self.is_unplaceable(other, Instant::ZERO), Instant::ZERO)
+    }
+
+    /// True if the last plan found no node for a replica without an owner, or if it has waited too long for one.
+    pub(crate) fn is_unplaceable(&self, replica: &ReplicaKey, now: Instant) -> bool {
+        self.schedule.is_unplaceable(replica, false, now)
+    }
+
     /// Handles the timers of the sweep and of drains. True if the deadline of this node's drain has
     /// just passed.
     pub(crate) fn run_timers(&mut self, cluster: Snapshot<'_>, now: Instant, wall: Wall) -> bool {
@@ -241,8 +257,12 @@ impl Scheduler {
         has_changed && self.draining.is_overdue()
     }
 
-    /// Continues the rollouts whose pause between two slots, or whose wait for a record, is over.
+    /// Continues the rollouts whose pause between two slots, or whose wait for a record, is over. Marks the held
+    /// replicas if their next check is due.
     pub(crate) fn advance_rollouts(&mut self, cluster: Snapshot<'_>, now: Instant) {
+        for replica in self.turns.take_held(now) {
+            self.mark(replica);
+        }
         for service in self.turns.take_due(now) {
             self.turns.advance(cluster.view, &service, now);
             self.mark_outdated(cluster, &service);

@@ -58,6 +58,11 @@ impl<V> Waits<V> {
         self.services.get(&replica.service)?.get(&replica.slot).map(|(_, value)| value)
     }
 
+    /// When a replica is due. None if it does not wait, or is due only after a change.
+    pub(super) fn due_at(&self, replica: &ReplicaKey) -> Option<Instant> {
+        self.services.get(&replica.service)?.get(&replica.slot)?.0
+    }
+
     pub(super) fn get_mut(&mut self, replica: &ReplicaKey) -> Option<&mut V> {
         self.services.get_mut(&replica.service)?.get_mut(&replica.slot).map(|(_, value)| value)
     }

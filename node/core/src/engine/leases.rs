@@ -13,6 +13,7 @@ use super::Node;
 use crate::claims::judge::leaving_cause;
 use crate::contract::{ClaimEvent, CopyCommand, NodeEvent, Output, Outputs};
 use crate::lease::{Call, Effect, Leases, message};
+use crate::rollout::StopCause;
 use crate::snapshot::snapshot;
 
 /// The most rounds of messages that this node sends to itself in one call. It can be both voter and owner.
@@ -117,6 +118,11 @@ impl Node {
                 self.call_owned(now, out, |owned, call| owned.on_lease_lost(call, alloc, owner));
             }
             Effect::Yield { alloc, replica, to } => {
+                // The other node asks again as long as it wants the lease.
+                let is_ready = self.owned.get(&alloc).is_some_and(|own| own.record.ready);
+                if is_ready && self.scheduler.delays_stop(&self.view, &replica, StopCause::Drain, now) {
+                    return;
+                }
                 let cause = leaving_cause(self.snapshot(), &replica);
                 self.give_up(alloc, &format!("{cause}, and {to:?} asks for it"), now, out);
             }

@@ -9,7 +9,8 @@
 //! A service's update delay applies to drains too: after one replica has moved, the next waits that long. Each node
 //! counts the delay from when it sees the move.
 //!
-//! A ready replica on a drained node never stops for a successor that is not ready.
+//! A ready replica stops for a successor that is not ready only if its service prefers new claims or needs a lease. It
+//! then waits while too many other slots are not ready, as in an update.
 //!
 //! The allocations that a [faulty host](super::health) has marked move in the same way, without a deadline.
 
@@ -209,18 +210,21 @@ pub(crate) fn max_parallel_moves(policy: &UpdatePolicy) -> usize {
 /// that have a successor count against the parallelism.
 ///
 /// Slots at the revision in force go first, because the others may have to wait for a stalled rollout. Lower slots go
-/// before higher ones.
+/// before higher ones. Slots that are not ready need not wait for the ready ones, whose stop may be waiting for them.
 pub(crate) fn slots_to_move(view: &View, service: &ServiceKey) -> Vec<Slot> {
     let replica = |slot| ReplicaKey { service: service.clone(), slot };
-    let mut slots = view.leaving_slots(service);
-    slots.retain(|slot| view.wanted(&replica(*slot)).is_some());
-    let all = slots.len();
-    slots.retain(|slot| successors(view, &replica(*slot)).next().is_none());
-    let moving = all - slots.len();
+    let wanted = view.leaving_slots(service).into_iter().filter(|slot| view.wanted(&replica(*slot)).is_some());
+    let (moving, mut next): (Vec<Slot>, Vec<Slot>) =
+        wanted.partition(|slot| successors(view, &replica(*slot)).next().is_some());
     let revision = view.services().get(service).map(|current| current.revision);
     let is_old = |slot| !view.of_replica(&replica(slot)).any(|(_, _, alloc)| Some(alloc.revision) == revision);
-    let mut slots: Vec<Slot> = slots.into_iter().collect();
-    slots.sort_by_cached_key(|slot| (is_old(*slot), *slot));
-    slots.truncate(max_parallel_moves(&view.update_policy(service)).saturating_sub(moving));
-    slots
+    next.sort_by_cached_key(|slot| (is_old(*slot), *slot));
+
+    let places = max_parallel_moves(&view.update_policy(service));
+    let later = next.split_off(places.saturating_sub(moving.len()).min(next.len()));
+
+    let is_unready = |slot: &Slot| !view.of_replica(&replica(*slot)).any(|(node, _, it)| it.ready && view.is_up(node));
+    let unready = moving.iter().chain(&next).copied().filter(is_unready).count();
+    next.extend(later.into_iter().filter(is_unready).take(places.saturating_sub(unready)));
+    next
 }

@@ -1,5 +1,5 @@
 //! Explains why a replica is not updated although its turn has come: its node lacks the new image, could not start the
-//! new revision, or is still stopping the old one.
+//! new revision, is still stopping the old one, or waits for other replicas to be ready.
 
 use alloc::format;
 use alloc::string::String;
@@ -9,7 +9,7 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, ServiceKey, Slot, UpdateO
 
 use crate::engine::Node;
 use crate::images;
-use crate::rollout::Turns;
+use crate::rollout::{StopCause, Turns};
 use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
@@ -47,8 +47,9 @@ pub(super) fn blocking_replica(node: &Node, key: &ServiceKey, current: &InForce)
         let why = refused_update(node, at, alloc)?;
         Some(format!("{} on {} {why}", replica_text(node.view(), &alloc.replica), node_name(node.view(), at)))
     });
-    let Workload::Docker(image) = &current.service.spec.workload else { return refused };
-    refused.or_else(|| {
+    let reason = refused.or_else(|| describe_hold(node, old().find(|(.., alloc)| alloc.ready)?.2));
+    let Workload::Docker(image) = &current.service.spec.workload else { return reason };
+    reason.or_else(|| {
         let (at, _, next) = old().next()?;
         let has_turn = matches!(next.replica.slot, Slot::Number(slot) if slot <= Turns::last_open_slot(view, key));
         let waits = has_turn
@@ -60,4 +61,19 @@ pub(super) fn blocking_replica(node: &Node, key: &ServiceKey, current: &InForce)
             format!("{next} is next, once {at} has image {}", images::as_written(&current.service.spec, image))
         })
     })
+}
+
+/// A message if the lowest ready replica of an old revision keeps running only because others are not ready.
+fn describe_hold(node: &Node, next: &Allocation) -> Option<String> {
+    let view = node.view();
+    let replica = &next.replica;
+    if view.update_policy(&replica.service).order == UpdateOrder::StartFirst {
+        return None;
+    }
+    let awaited = node.scheduler.find_awaited(view, replica, StopCause::Update { has_new_needs: false })?;
+    let has_turn = match replica.slot {
+        Slot::Number(slot) => slot <= Turns::last_open_slot(view, &replica.service),
+        Slot::Node(_) | Slot::Run(..) => replica.slot < awaited.slot,
+    };
+    has_turn.then(|| format!("{} is next, once {} is ready", replica_text(view, replica), replica_text(view, &awaited)))
 }

@@ -19,8 +19,8 @@ use crate::engine::Node;
 use crate::nodes::drain;
 use crate::projection;
 use crate::projection::misses::{Tally, describe_data_home};
-use crate::rollout::dependency;
-use crate::text::node_name;
+use crate::rollout::{StopCause, dependency};
+use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 
 /// Why a service has not reached its desired state.
@@ -129,6 +129,12 @@ fn drain_obstacle(node: &Node, alloc: &Allocation, current: &InForce, has_turn: 
     }
     if !has_turn {
         return Some("moves after other replicas of its service".to_string());
+    }
+    if current.service.spec.prefer == Prefer::Majority
+        && alloc.ready
+        && let Some(awaited) = node.scheduler.find_awaited(node.view(), &alloc.replica, StopCause::Drain)
+    {
+        return Some(format!("moves once {} is ready", replica_text(node.view(), &awaited)));
     }
     let rests = node.scheduler.draining().is_delayed(&alloc.replica.service);
     rests.then(|| "moves after its service's update delay".to_string())

@@ -68,7 +68,7 @@ pub use problems::network::network_problems;
 pub use problems::ports::port_problems;
 pub use problems::{ProblemRow, problems};
 pub use public_zones::{PublicZoneRow, ZoneRecordRow, public_zones};
-pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
+pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, is_unplaceable, rollouts, with_followers};
 pub use route_risks::RouteRisks;
 pub use routes::{RouteRow, routes};
 pub use rows::{

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{
     Allocation, Canary, Failure, FailureAction, Phase, Promotion, ReplicaKey, RevisionId, ServiceKey, Slot, UpdateOrder,
 };
-use dunlin_gossip::time::{Duration, millis};
+use dunlin_gossip::time::{Duration, Instant, millis};
 use dunlin_gossip::wire::RecordId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -107,6 +107,12 @@ pub struct RevisionRow {
 #[must_use]
 pub fn rollouts(node: &Node) -> Vec<RolloutRow> {
     node.view().services().iter().map(|(key, current)| row(node, key, current)).collect()
+}
+
+/// True if this node expects no owner for a replica, so that updates and drains need not wait for it.
+#[must_use]
+pub fn is_unplaceable(node: &Node, replica: &ReplicaKey, now: Instant) -> bool {
+    node.scheduler.is_unplaceable(replica, now)
 }
 
 pub(super) fn row(node: &Node, key: &ServiceKey, current: &InForce) -> RolloutRow {

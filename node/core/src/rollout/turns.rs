@@ -7,9 +7,12 @@
 //!
 //! The *open* slots may update. They are a growing prefix that starts at slot 1 and holds `parallelism` slots that are
 //! not done. Canaries that are promoted by health must be ready now; having been ready once is not enough.
+//!
+//! `unready` delays the stop of an open slot while other slots are not ready, and lets those update first.
 
 mod gate;
 mod relapse;
+mod unready;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -22,6 +25,7 @@ use dunlin_gossip::model::{
     Slot, UpdateOrder, UpdatePolicy, Wave,
 };
 use dunlin_gossip::time::{Duration, Instant};
+pub(crate) use unready::StopCause;
 
 use crate::allocation::earliest;
 use crate::view::{InForce, View};
@@ -39,6 +43,12 @@ pub(crate) struct Turns {
     /// Replicas whose turn has come, and that have no owner or need not wait for it.
     opened: Vec<ReplicaKey>,
     revision_waits: BTreeMap<ServiceKey, gate::RevisionWait>,
+    /// The services whose early turns were reviewed in the current pass.
+    reviewed: BTreeSet<ServiceKey>,
+    /// The own ready replicas whose stop waits for other slots.
+    held: BTreeSet<ReplicaKey>,
+    /// When to judge the held replicas again.
+    recheck_at: Option<Instant>,
 }
 
 /// The observed progress of one rollout.
@@ -54,6 +64,10 @@ struct Progress {
     overlapping_since: BTreeMap<u32, Instant>,
     /// All slots up to this one may change.
     open: u32,
+    /// The slots that may change although they are not open, because they are not ready.
+    early: BTreeSet<Slot>,
+    /// When a slot last became ready after an early turn.
+    early_done_at: Option<Instant>,
     /// Slots above this one were added after all others were updated.
     last_updated: Option<u32>,
     /// When a slot last became done.
@@ -73,6 +87,7 @@ impl Turns {
     /// Begins a new pass and drops the cached results, since services may have changed.
     pub(crate) fn begin_pass(&mut self) {
         self.known.clear();
+        self.reviewed.clear();
     }
 
     /// True if a numbered slot may leave its old revision now. A check is linear in the service's claims, so its result
@@ -192,7 +207,7 @@ impl Turns {
     /// When the next timer expires.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         let waits = self.revision_waits.values().filter_map(|wait| wait.until);
-        self.services.values().filter_map(|progress| progress.due).chain(waits).min()
+        self.services.values().filter_map(|progress| progress.due).chain(waits).chain(self.recheck_at).min()
     }
 }
 
@@ -205,6 +220,8 @@ impl Progress {
             beyond: BTreeSet::new(),
             overlapping_since: BTreeMap::new(),
             open: 0,
+            early: BTreeSet::new(),
+            early_done_at: None,
             last_updated: None,
             done_at: None,
             recent_runs: BTreeMap::new(),

@@ -318,6 +318,11 @@ impl View {
         self.is_up_state(self.nodes.get(&node).and_then(|known| known.state))
     }
 
+    /// True for this node, and for a member that is neither suspected nor unheard of since our boot.
+    pub(crate) fn is_known_alive(&self, node: NodeId) -> bool {
+        node == self.me || self.nodes.get(&node).is_some_and(|known| known.state == Some(MemberState::Alive))
+    }
+
     /// [`View::is_up`] for a member state that the caller has already looked up.
     pub(crate) fn is_up_state(&self, state: Option<MemberState>) -> bool {
         match state {

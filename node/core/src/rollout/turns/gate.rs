@@ -87,12 +87,15 @@ impl Turns {
 
     /// True if a replica may leave its old revision now.
     pub(crate) fn has_turn(&mut self, view: &View, replica: &ReplicaKey, current: &InForce, now: Instant) -> bool {
-        match replica.slot {
-            _ if view.unmet_dependency(&replica.service).is_some() => false,
+        if view.unmet_dependency(&replica.service).is_some() {
+            return false;
+        }
+        let is_open = match replica.slot {
             _ if planted(Bug::RolloutAllAtOnce) || current.service.mode.job().is_some() => true,
             Slot::Number(slot) => self.is_open(view, &replica.service, slot, now),
             Slot::Node(_) | Slot::Run(..) => self.is_global_slot_open(view, replica, current.revision, now),
-        }
+        };
+        is_open || self.has_early_turn(view, replica, now)
     }
 
     /// Follows a rollout that starts new replicas first. Any node may have to start them, not only the owners.

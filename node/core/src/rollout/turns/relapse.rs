@@ -8,7 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, FailureAction, Phase, RefusalReason, ReplicaKey, ServiceKey, Slot, UpdatePolicy,
+    Allocation, FailureAction, Phase, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, UpdatePolicy,
 };
 use dunlin_gossip::time::{Duration, Instant};
 
@@ -76,15 +76,7 @@ impl Progress {
     ///
     /// That is safe: other nodes that cannot pull it keep their old replicas too.
     pub(super) fn is_waited_for(&self, view: &View, node: NodeId, alloc: &Allocation, policy: &UpdatePolicy) -> bool {
-        let runs_on = || {
-            let mut refusals = view.refusals(&alloc.replica);
-            refusals.any(|(by, refusal)| {
-                let has_failed = matches!(refusal.reason, RefusalReason::StartFailed(_));
-                by == node && has_failed && refusal.revision == self.revision
-            })
-        };
-        let is_faulty = || view.fault_for(node, &alloc.replica.service).is_some();
-        let is_live = alloc.phase.is_live() && (alloc.revision == self.revision || !(runs_on() || is_faulty()));
+        let is_live = alloc.phase.is_live() && !keeps_old_revision(view, node, alloc, self.revision);
         is_live || self.is_failed_for_good(alloc, policy)
     }
 
@@ -139,11 +131,22 @@ impl Progress {
     }
 
     /// True if `moment` is in the future. The service is then checked again at that time.
-    fn waits_until(&mut self, moment: Instant, now: Instant) -> bool {
+    pub(super) fn waits_until(&mut self, moment: Instant, now: Instant) -> bool {
         let moment = Some(moment).filter(|at| *at > now);
         self.due = earliest(self.due, moment);
         moment.is_some()
     }
+}
+
+/// True if an old allocation cannot update to `revision` on its node, whose host is faulty or cannot pull the image.
+pub(super) fn keeps_old_revision(view: &View, node: NodeId, alloc: &Allocation, revision: RevisionId) -> bool {
+    if alloc.revision == revision {
+        return false;
+    }
+    let cannot_start = view.refusals(&alloc.replica).any(|(by, refusal)| {
+        by == node && refusal.revision == revision && matches!(refusal.reason, RefusalReason::StartFailed(_))
+    });
+    cannot_start || view.fault_for(node, &alloc.replica.service).is_some()
 }
 
 /// True if the rollout waits for each slot to be ready, however often it crashes.

@@ -67,6 +67,7 @@ mod stops;
 mod together;
 mod tokens;
 mod ttl;
+mod unready;
 mod versions;
 mod volumes;
 mod waiting;
