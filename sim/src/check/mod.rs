@@ -18,6 +18,7 @@ pub(crate) mod p13_failover;
 pub(crate) mod p14_restore;
 pub(crate) mod p15_rollback;
 pub(crate) mod p16_visitors;
+pub(crate) mod p17_ready_replicas;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;

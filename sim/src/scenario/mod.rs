@@ -141,6 +141,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("cron", include_str!("../../scenarios/cron.yaml")),
     ("cron-partition", include_str!("../../scenarios/cron-partition.yaml")),
     ("rolling-deploys", include_str!("../../scenarios/rolling-deploys.yaml")),
+    ("update-stops-last-replica", include_str!("../../scenarios/update-stops-last-replica.yaml")),
     ("over-the-hour", include_str!("../../scenarios/over-the-hour.yaml")),
     ("old-agents", include_str!("../../scenarios/old-agents.yaml")),
     ("crashing-partition", include_str!("../../scenarios/crashing-partition.yaml")),

@@ -18,7 +18,7 @@ use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::WireVersion;
 use features::{
     add_cluster_ports, add_global_job, add_learnt_usage, add_placement_rule, add_taints_and_labels, add_undo, canaries,
-    limit_job_retries, priorities, require_majority, tolerate_failures, vary_hosts,
+    deploy_after_faults, limit_job_retries, priorities, require_majority, tolerate_failures, vary_hosts,
 };
 
 use crate::scenario::latency::preset;
@@ -106,6 +106,7 @@ pub(crate) fn draw(seed: u64, most_hosts: u32) -> Scenario {
     canaries(&mut scenario.services, Seed(seed).split("canaries").rng());
     add_global_job(&mut scenario, Seed(seed).split("chores").rng());
     add_undo(&mut scenario, Seed(seed).split("undone").rng());
+    deploy_after_faults(&mut scenario, Seed(seed).split("deploys after faults").rng());
     add_cluster_ports(&mut scenario, Seed(seed).split("cluster ports").rng());
     overload::add(&mut scenario, Seed(seed).split("overload").rng());
     scenario

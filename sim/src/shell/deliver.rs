@@ -11,7 +11,7 @@ use super::RESTART_DELAY;
 use crate::check::answers::{Place, Reported};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names, p12_data};
+use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names, p12_data, p17_ready_replicas};
 use crate::trace::run_log::{Kind, Message};
 use crate::world::World;
 use crate::world::event::{Event, Seal};
@@ -66,7 +66,10 @@ impl World {
                 let host = &mut self.hosts[no as usize];
                 host.network.apply_map(host.power);
             }
-            Output::Event(event) => self.core_event(no, &event),
+            Output::Event(event) => {
+                p17_ready_replicas::check(self, no, &event);
+                self.core_event(no, &event);
+            }
         }
     }
 

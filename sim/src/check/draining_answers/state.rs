@@ -66,6 +66,11 @@ impl Withdrawals {
         }
     }
 
+    /// When a node last dropped a withdrawn instance from its answers. None if its own node has not withdrawn it.
+    pub(crate) fn last_change(&self, replica: &ReplicaKey, host: HostNo) -> Option<Nanos> {
+        Some(self.all.get(&replica.service)?.get(&(replica.slot, host))?.last)
+    }
+
     /// Records that a node has stopped serving DNS.
     pub(crate) fn stops_answering(&mut self, host: HostNo) {
         for withdrawal in self.all.values_mut().flat_map(BTreeMap::values_mut) {

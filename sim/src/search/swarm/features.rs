@@ -14,8 +14,8 @@ use dunlin_gossip::time::Duration;
 
 use super::FIRST;
 use crate::scenario::{
-    Action, Count, InitialOrders, NodeLine, Order, RolloutCommand, Scenario, ServiceLine, ServiceNetwork, Step, Target,
-    policy, service_from_model,
+    Action, Count, Crash, Files, InitialOrders, NodeLine, Order, RolloutCommand, Scenario, ServiceLine, ServiceNetwork,
+    Step, Target, policy, service_from_model,
 };
 use crate::world::queue::{MS, Nanos, SECOND};
 use crate::world::workload::Behaviour;
@@ -263,6 +263,27 @@ pub(super) fn add_undo(scenario: &mut Scenario, mut rng: Rng) {
     Step::sort(&mut scenario.timeline);
 }
 
+/// In one of four scenarios, deploys just after each crash of hosts or processes and each cut of the network. Deploys
+/// at random times seldom meet a replica that is being replaced.
+pub(super) fn deploy_after_faults(scenario: &mut Scenario, mut rng: Rng) {
+    let Some(calm) = scenario.timeline.last().map(|step| step.at) else { return };
+    if rng.below(4) != 0 {
+        return;
+    }
+
+    let takes_replicas = |step: &&Step| {
+        matches!(step.action, Action::Crash { what: Crash::Hosts | Crash::Processes, .. } | Action::Cut { .. })
+    };
+    let faults: Vec<Nanos> = scenario.timeline.iter().filter(takes_replicas).map(|step| step.at).collect();
+    for fault in faults {
+        let at = fault + rng.below(6_000) * MS;
+        if at < calm {
+            scenario.timeline.push(Step { at, action: Action::Deploy { at: Target::ONE, files: Files::Different } });
+        }
+    }
+    Step::sort(&mut scenario.timeline);
+}
+
 /// In one of eight scenarios, turns the service network on, makes the hosts' interfaces differ, and gives long-running
 /// services cluster ports. Two services often get the same number.
 pub(super) fn add_cluster_ports(scenario: &mut Scenario, mut rng: Rng) {
@@ -324,6 +345,20 @@ mod tests {
             undone += u32::from(timeline.iter().any(names_a_version));
         }
         assert!(chores >= 10 && canaries >= 10 && undone >= 10, "{chores}, {canaries}, {undone}");
+    }
+
+    #[test]
+    fn some_scenarios_get_deploys_between_their_faults_and_the_calm_phase() {
+        let count_deploys =
+            |it: &Scenario| it.timeline.iter().filter(|step| matches!(step.action, Action::Deploy { .. })).count();
+        let mut changed = 0;
+        for (seed, mut scenario) in (1..).zip(drawn()) {
+            let before = count_deploys(&scenario);
+            deploy_after_faults(&mut scenario, Seed(seed).rng());
+            changed += u32::from(count_deploys(&scenario) > before);
+            assert!(matches!(scenario.timeline.last(), Some(Step { action: Action::Calm { .. }, .. })), "{seed}");
+        }
+        assert!(changed >= 30, "{changed}");
     }
 
     #[test]
