@@ -60,6 +60,7 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
     let surplus_moves = figures.moves.saturating_sub(figures.moves_minimum);
     let counts = [
         ("false-positives", figures.false_positives, limits.false_positives),
+        ("false-suspicions", figures.false_suspicions, limits.false_suspicions),
         ("renewals", renewals, limits.renewals),
         ("surplus-moves", surplus_moves, limits.surplus_moves),
         ("abandoned", figures.abandoned, limits.abandoned),

@@ -41,6 +41,7 @@ pub(crate) struct Figures {
     pub(crate) duplicate: Samples,
     pub(crate) outage: Samples,
     pub(crate) false_positives: u64,
+    pub(crate) false_suspicions: u64,
     pub(crate) moves: u64,
     pub(crate) moves_minimum: u64,
     pub(crate) abandoned: u64,

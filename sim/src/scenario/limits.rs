@@ -12,6 +12,8 @@ use crate::world::queue::Nanos;
 pub struct Limits {
     /// Times that a node marked a healthy member down.
     pub false_positives: Option<Count>,
+    /// Times that a node suspected a healthy member. Each node that learns of a suspicion counts.
+    pub false_suspicions: Option<Count>,
     /// Times that a node renewed its identity because others had marked it down.
     pub renewals: Option<Count>,
     /// Moves of replicas beyond those that faults made necessary.
@@ -67,6 +69,7 @@ pub(super) fn syntax() -> Mapping<Limits> {
         defaults: Limits::default(),
         keys: |limits, _, keys| {
             keys.maybe("false-positives", &mut limits.false_positives, &COUNT);
+            keys.maybe("false-suspicions", &mut limits.false_suspicions, &COUNT);
             keys.maybe("renewals", &mut limits.renewals, &COUNT);
             keys.maybe("surplus-moves", &mut limits.surplus_moves, &COUNT);
             keys.maybe("abandoned", &mut limits.abandoned, &COUNT);

@@ -190,6 +190,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("one-way-links", include_str!("../../scenarios/one-way-links.yaml")),
     ("one-way", include_str!("../../scenarios/one-way.yaml")),
     ("lossy-host", include_str!("../../scenarios/lossy-host.yaml")),
+    ("far-hosts", include_str!("../../scenarios/far-hosts.yaml")),
     ("stalled-accusers", include_str!("../../scenarios/stalled-accusers.yaml")),
     ("network-joins", include_str!("../../scenarios/network-joins.yaml")),
     ("network-split", include_str!("../../scenarios/network-split.yaml")),

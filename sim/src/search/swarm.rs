@@ -6,6 +6,7 @@
 //! invariant by itself within a bounded time. A scenario depends on nothing but its seed.
 
 mod features;
+mod long_links;
 mod overload;
 
 use dunlin_core::jobs::cron::parse;
@@ -109,6 +110,7 @@ pub(crate) fn draw(seed: u64, most_hosts: u32) -> Scenario {
     deploy_after_faults(&mut scenario, Seed(seed).split("deploys after faults").rng());
     add_cluster_ports(&mut scenario, Seed(seed).split("cluster ports").rng());
     overload::add(&mut scenario, Seed(seed).split("overload").rng());
+    long_links::add(&mut scenario, Seed(seed).split("long links").rng());
     scenario
 }
 

@@ -470,8 +470,10 @@ impl World {
         let Some(about) = self.by_id.get(&about).copied() else { return };
         let host = &self.hosts[no as usize];
         let Some(node) = host.node.get() else { return };
-        if node_view::member(node, self.hosts[about as usize].id) != Some(MemberState::Down) {
-            return;
+        match node_view::member(node, self.hosts[about as usize].id) {
+            Some(MemberState::Down) => {}
+            Some(MemberState::Suspect) => return self.count_false_suspicion(no, about),
+            _ => return,
         }
         // It is correct to declare an earlier boot down, even when the next boot already runs.
         let is_of_this_boot =
@@ -492,6 +494,17 @@ impl World {
         }
         if let Some(after) = self.faults.detected(no, about, self.now) {
             self.truth.figures.detect.add(self.now, after);
+        }
+    }
+
+    /// Counts that host `by` suspects host `about`, if both are healthy and the scenario has a limit for that.
+    fn count_false_suspicion(&mut self, by: HostNo, about: HostNo) {
+        let is_limited = self.scenario.limits.false_suspicions.is_some();
+        if is_limited && self.is_healthy(about, RECOVERY) && self.is_healthy(by, 0) {
+            let figures = &mut self.truth.figures;
+            figures.false_suspicions += 1;
+            let what = format!("host {by} suspected host {about}");
+            figures.record_case("false-suspicions", self.now, Subjects::of_hosts([by, about]), what);
         }
     }
 

@@ -23,7 +23,7 @@ pub struct GossipConfig {
     pub seeds: Vec<NodeId>,
 }
 
-/// Periods and timeouts. The defaults suit hosts within 100 ms of each other.
+/// Periods and timeouts. Membership adds the round trip of a far member to its waits for that member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
     /// A node probes one member per period. Detection takes about one period to start a probe and one for it to fail.

@@ -51,10 +51,11 @@ impl Gossip {
         self.last_heard
     }
 
-    /// How often this node probes a member.
+    /// About how long a probe of a member takes to fail. This node's lag lengthens both phases of the probe. A far
+    /// member adds its round trip to the direct phase, and up to two to the indirect phase.
     #[must_use]
-    pub const fn probe_period(&self) -> Duration {
-        self.config.timing.probe_period
+    pub fn probe_timeout(&self, node: NodeId, now: Instant) -> Duration {
+        self.config.timing.probe_period + self.input_lag(now) * 2 + self.membership.extra_wait(node) * 3
     }
 
     /// Every node in the roster that was not removed, including this one, ordered by id. A node that this boot has not

@@ -5,6 +5,7 @@
 //! - `updates`: applies updates. `suspicion`: the suspicion timeout. `rumours`: the queue of updates to gossip.
 //! - `swim`: receives and sends packets. `tick`, `timers`: probes and other timed work.
 //! - `probe`, `health`: decide whether a failed probe is this node's own fault.
+//! - `round_trips`, `survey`: learn which members are far, and so need longer timeouts.
 //! - `full_list`: exchanges complete member lists.
 //!
 //! Updates about nodes outside the roster are dropped. An update costs one table lookup, and a probe or a random pick
@@ -17,7 +18,9 @@ mod health;
 mod identity;
 mod message;
 mod probe;
+mod round_trips;
 mod rumours;
+mod survey;
 mod suspicion;
 mod swim;
 mod table;
@@ -37,7 +40,9 @@ use identity::{Boot, SwimId};
 use message::Update;
 pub(crate) use message::sender_generation;
 use probe::{PendingNacks, Probe, RecentSenders};
+use round_trips::RoundTrips;
 use rumours::Rumours;
+use survey::Survey;
 use suspicion::Suspicion;
 pub(crate) use table::MemberTable;
 use table::{Peer, ProbeOrder};
@@ -71,8 +76,8 @@ pub(crate) struct OutgoingPacket {
 /// A member's host, or a firewall on the path, reported that no process listens on the member's port.
 #[derive(Clone, Copy, Debug)]
 struct Refusal {
-    /// The start of the restart window.
-    since: Instant,
+    /// The end of the restart window.
+    until: Instant,
     /// The member's agent has been heard since, directly or indirectly. The next refusal starts a new window.
     contradicted: bool,
     /// Other members have reached the member, so a firewall sent the refusal. Refusals are ignored until it replies.
@@ -115,6 +120,8 @@ pub(crate) struct Membership {
     health: Health,
     /// How long a packet may have waited for this node. Every wait for a reply is longer by this much.
     pub(crate) lag: Duration,
+    round_trips: RoundTrips,
+    survey: Survey,
     nacks: PendingNacks,
     recent: RecentSenders,
     /// When any member was last heard.
@@ -177,6 +184,8 @@ impl Membership {
             unproven: None,
             health: Health::default(),
             lag: Duration::ZERO,
+            round_trips: RoundTrips::default(),
+            survey: Survey::default(),
             nacks: PendingNacks::default(),
             recent: RecentSenders::default(),
             heard_any: now,
@@ -281,6 +290,7 @@ impl Membership {
         self.suspicions.remove(&short);
         self.refusals.remove(&short);
         self.rumours.remove(short);
+        self.round_trips.remove(short);
         self.outbox.events.push((node, MemberState::Left, reason));
     }
 
@@ -332,6 +342,11 @@ impl Membership {
 
     pub(crate) fn is_heard(&self, node: NodeId) -> bool {
         self.table.has_contact(node.short())
+    }
+
+    /// The round trip to a member if it is far, and otherwise zero.
+    pub(crate) fn extra_wait(&self, node: NodeId) -> Duration {
+        self.round_trips.extra_wait(node.short())
     }
 
     /// The number of nodes in the roster, including this one.

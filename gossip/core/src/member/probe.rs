@@ -106,14 +106,16 @@ pub(super) struct PendingNack {
     pub(super) number: u8,
 }
 
-/// The pending nacks. They are sent in order: only a falling lag makes a later one due first.
+/// The pending nacks. They are ordered by their time, so that the wait for a far target delays no other nack.
 #[derive(Debug, Default)]
 pub(super) struct PendingNacks(VecDeque<PendingNack>);
 
 impl PendingNacks {
     pub(super) fn add(&mut self, now: Instant, timeout: Duration, origin: SwimId, target: SwimId, number: u8) {
         if self.0.len() < MAX_PENDING_NACKS {
-            self.0.push_back(PendingNack { at: now + timeout, origin, target, number });
+            let at = now + timeout;
+            let place = self.0.partition_point(|nack| nack.at <= at);
+            self.0.insert(place, PendingNack { at, origin, target, number });
         }
     }
 
@@ -174,6 +176,14 @@ mod tests {
         assert_eq!(since(&recent, 1, 1), wanted);
         recent.note_contact(at(5), 25);
         assert_eq!(since(&recent, 5, 4), [25], "a frame updates the time but not the order");
+    }
+
+    #[test]
+    fn nack_for_a_far_target_delays_no_later_nack() {
+        let mut nacks = PendingNacks::default();
+        nacks.add(Instant::ZERO, Duration::from_millis(750), id(1), id(8), 1);
+        nacks.add(Instant::from_millis(10), Duration::from_millis(150), id(1), id(9), 2);
+        assert_eq!(nacks.pop_due(Instant::from_millis(160)).map(|nack| nack.number), Some(2));
     }
 
     #[test]

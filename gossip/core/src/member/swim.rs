@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::identity::Boot;
 use super::message::{self, Header, MAX_UPDATE, Message, Status, Update};
 use super::probe::Probe;
+use super::round_trips::{Ping, Purpose};
 use super::timers::Slot;
 use super::{LEFT, Membership, OutgoingPacket, Peer, SwimId};
 use crate::canary::{Bug, planted};
@@ -142,19 +143,33 @@ impl Membership {
             Message::Ack(number) => {
                 // No firewall blocks the path to the sender any more.
                 self.refusals.remove(&sender.short);
+                self.time_reply(now, sender, Purpose::Probe, number);
                 self.on_ack(now, sender, number);
             }
             Message::PingReq { target, number } => {
                 // An unknown target cannot be probed, so send no nack for it either.
                 if self.table.contains(target.short) {
                     self.send(target, Message::IndirectPing { origin: sender, number });
-                    self.schedule_nack(now, sender, target, number);
+                    let ping = Ping { to: target.short, purpose: Purpose::Relay(sender.short), number };
+                    self.round_trips.on_ping(now, ping);
+                    // A sender that names itself runs a survey, and needs no nack.
+                    if target != sender {
+                        self.schedule_nack(now, sender, target, number);
+                    }
                 }
             }
-            Message::IndirectPing { origin, number } => self.send(sender, Message::IndirectAck { origin, number }),
+            Message::IndirectPing { origin, number } => {
+                if origin.short == self.me.short() {
+                    self.time_reply(now, sender, Purpose::Survey, number);
+                }
+                self.send(sender, Message::IndirectAck { origin, number });
+            }
             Message::IndirectAck { origin, number } => {
                 self.nacks.cancel(origin, sender.short, number);
-                self.send(origin, Message::ForwardedAck { target: sender, number });
+                self.time_reply(now, sender, Purpose::Relay(origin.short), number);
+                if origin != sender {
+                    self.send(origin, Message::ForwardedAck { target: sender, number });
+                }
             }
             Message::ForwardedAck { target, number } => {
                 if let Some(suspicion) = self.suspicions.get_mut(&target.short) {
@@ -176,6 +191,11 @@ impl Membership {
             }
             Message::Feed | Message::Gossip => {}
         }
+    }
+
+    /// Learns the round trip to the sender of a reply.
+    fn time_reply(&mut self, now: Instant, sender: SwimId, purpose: Purpose, number: u8) {
+        self.round_trips.on_reply(now, Ping { to: sender.short, purpose, number }, !self.lag.is_zero());
     }
 
     /// Handles a direct or forwarded ack for a probe.
@@ -211,7 +231,8 @@ impl Membership {
             return;
         }
         let timing = &self.timing;
-        let timeout = timing.probe_period.saturating_sub(timing.probe_rtt) * 3 / 5 + self.lag;
+        let extra = self.lag + self.round_trips.extra_wait(target.short);
+        let timeout = timing.probe_period.saturating_sub(timing.probe_rtt) * 3 / 5 + extra;
         self.nacks.add(now, timeout, origin, target, number);
         self.timers.set(Slot::Nack, self.nacks.next().unwrap_or(Instant::MAX));
     }

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::message::Message;
 use super::probe::Probe;
+use super::round_trips::{Ping, Purpose};
 use super::timers::{Due, Slot, Timer};
 use super::{Membership, Peer, SwimId};
 use crate::canary::{Bug, planted};
@@ -34,6 +35,7 @@ impl Membership {
                 Timer::Slot(Slot::Nack) => self.send_due_nacks(now),
                 Timer::Slot(Slot::Retry) => self.retry(now),
                 Timer::Slot(Slot::Exchange) => self.exchange(now),
+                Timer::Slot(Slot::Survey) => self.advance_survey(now),
                 Timer::Due(Due::SuspicionEnds(short)) => self.on_suspicion_timeout(now, short),
                 Timer::Due(Due::RecheckRefused(short)) => self.recheck_refused(short),
                 Timer::Due(Due::WindowEnds(short)) => self.on_window_end(now, short),
@@ -60,12 +62,13 @@ impl Membership {
         self.resumed = now;
         self.timers.delay(late);
         self.nacks.delay(late);
+        self.round_trips.discard_pending();
         for suspicion in self.suspicions.values_mut() {
             suspicion.since += late;
             suspicion.due += late;
             suspicion.pinged_since = suspicion.pinged_since.map(|since| since + late);
         }
-        self.refusals.values_mut().for_each(|refusal| refusal.since += late);
+        self.refusals.values_mut().for_each(|refusal| refusal.until += late);
         if let Some(probe) = &mut self.probe {
             probe.began += late;
         }
@@ -75,13 +78,16 @@ impl Membership {
     fn advance_probe(&mut self, now: Instant) {
         let period = self.health.scale(self.timing.probe_period);
         if let Some(probe) = self.probe.as_mut().filter(|probe| !probe.acked && !probe.indirect) {
-            let overdue = probe.began + self.timing.probe_rtt + self.lag;
+            let to_target = self.round_trips.extra_wait(probe.target.short);
+            let overdue = probe.began + self.timing.probe_rtt + to_target + self.lag;
             if overdue > now {
                 return self.timers.set(Slot::Probe, overdue);
             }
             probe.indirect = true;
-            self.timers.set(Slot::Probe, (probe.began + period).max(now) + self.lag);
-            self.probe_indirectly(now);
+            let end = (probe.began + period + to_target).max(now) + self.lag;
+            let to_relays = self.probe_indirectly(now);
+            // An indirect probe goes to a relay, and from there to the target.
+            self.timers.set(Slot::Probe, end + to_relays + to_target);
             return;
         }
         let failed = self.probe.take().filter(|probe| !probe.acked);
@@ -102,6 +108,8 @@ impl Membership {
             self.probe_number = self.probe_number.checked_add(1).unwrap_or(1);
             self.probe = Some(Probe::new(self.probe_number, target, peer.incarnation, now));
             self.timers.set(Slot::Probe, now + self.health.scale(self.timing.probe_rtt));
+            let ping = Ping { to: target.short, purpose: Purpose::Probe, number: self.probe_number };
+            self.round_trips.on_ping(now, ping);
             self.send_to(peer, Some(boot), Message::Ping(self.probe_number));
             return;
         }
@@ -111,16 +119,25 @@ impl Membership {
     }
 
     /// Sends indirect probes after a direct probe timed out. Recently heard members are preferred as relays, because
-    /// their replies show whether this node's own network works.
-    fn probe_indirectly(&mut self, now: Instant) {
-        let Some(mut probe) = self.probe.take() else { return };
+    /// their replies show whether this node's own network works. Returns the extra wait for half of those.
+    fn probe_indirectly(&mut self, now: Instant) -> Duration {
+        let Some(mut probe) = self.probe.take() else { return Duration::ZERO };
         let target = probe.target;
         let most = self.timing.indirect_probes;
-        let Self { table, recent, rng, timing, .. } = self;
+        let Self { table, recent, rng, timing, round_trips, .. } = self;
         let is_eligible = |peer: &Peer| peer.state == MemberState::Alive && peer.node.short() != target.short;
-        let heard = recent.since(now, timing.first_contact).filter_map(|short| table.get(short)).filter(is_eligible);
+        // The suspicion of a near target must not wait for the nack of a far relay.
+        let is_quick_enough =
+            |short: &u64| round_trips.extra_wait(*short).is_zero() || !round_trips.is_near(target.short);
+        let heard = recent.since(now, timing.first_contact).filter(is_quick_enough);
+        let heard = heard.filter_map(|short| table.get(short)).filter(is_eligible);
         let mut relays: Vec<SwimId> = heard.filter_map(id_of).take(most).collect();
         let fresh = relays.len();
+
+        let mut waits: Vec<Duration> = relays.iter().map(|relay| round_trips.extra_wait(relay.short)).collect();
+        waits.sort_unstable();
+        let median_wait = waits.get(fresh.saturating_sub(1) / 2).copied().unwrap_or_default();
+
         for peer in table.random_ring(rng).filter(is_eligible).filter_map(id_of) {
             if relays.len() == most {
                 break;
@@ -134,6 +151,7 @@ impl Membership {
             self.send(relay, Message::PingReq { target, number: probe.number });
         }
         self.probe = Some(probe);
+        median_wait
     }
 
     /// Handles a probe that got neither a direct nor an indirect ack in time.

@@ -22,9 +22,12 @@ pub(super) enum Slot {
     Retry,
     /// Request a random member's view.
     Exchange,
+    /// Ask the next members to time their round trip to this node.
+    Survey,
 }
 
-const SLOTS: [Slot; 6] = [Slot::Probe, Slot::Gossip, Slot::Recheck, Slot::Nack, Slot::Retry, Slot::Exchange];
+const SLOTS: [Slot; 7] =
+    [Slot::Probe, Slot::Gossip, Slot::Recheck, Slot::Nack, Slot::Retry, Slot::Exchange, Slot::Survey];
 
 /// A timer about one member, identified by its short id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

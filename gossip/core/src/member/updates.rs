@@ -82,6 +82,7 @@ impl Membership {
             self.health.degrade(1);
             self.rumours.add(self.me.short());
             self.timers.set(Slot::Gossip, now);
+            self.consider_survey(now);
         }
         // Every packet carries our incarnation, so any packet delivers the refutation.
         self.gossip_to(from);
@@ -197,7 +198,7 @@ impl Membership {
     /// Recomputes a suspicion's deadline from its current confirmations.
     pub(super) fn reschedule_suspicion(&mut self, now: Instant, short: u64) {
         let Some(suspicion) = self.suspicions.get_mut(&short) else { return };
-        let mut timeout = suspicion.timeout(self.timing.suspicion);
+        let mut timeout = suspicion.timeout(self.timing.suspicion) + self.round_trips.extra_wait(short);
         timeout = if planted(Bug::SuspicionTimerLost) { Duration::MAX } else { timeout };
         timeout = if planted(Bug::SuspicionWithoutWait) { Duration::ZERO } else { timeout };
         suspicion.due = (suspicion.since + timeout).max(now);
@@ -218,7 +219,8 @@ impl Membership {
             self.timers.add(due, Due::SuspicionEnds(short));
             return;
         }
-        let timeout = suspicion.timeout(self.timing.suspicion);
+        let extra = self.round_trips.extra_wait(short);
+        let timeout = suspicion.timeout(self.timing.suspicion) + extra;
         let heard = suspicion.heard.filter(|heard| *heard > suspicion.since).max(suspicion.vouched);
         let longer = heard.map(|heard| heard + timeout).filter(|due| *due > now);
         // A node that has heard no member since the suspicion started cannot have heard a refutation.
@@ -231,7 +233,8 @@ impl Membership {
         let Some(boot) = peer.boot else { return };
         // Never declare a member down on others' reports alone: ping it and give it time to reply.
         let answer =
-            suspicion.pinged_since.map_or(now + self.timing.probe_period, |since| since + self.timing.probe_rtt);
+            suspicion.pinged_since.map_or(now + self.timing.probe_period, |since| since + self.timing.probe_rtt)
+                + extra;
         if answer > now && !peer.local_only {
             suspicion.due = answer;
             self.timers.add(answer, Due::SuspicionEnds(short));
@@ -284,6 +287,11 @@ impl Membership {
         if planted(Bug::RestartWindowSkipped) { Duration::ZERO } else { self.timing.restart_window }
     }
 
+    /// How much longer the restart window of a far member is. A relay's ping of it can take two round trips.
+    fn extra_window(&self, short: u64) -> Duration {
+        self.round_trips.extra_wait(short) * 2
+    }
+
     /// Handles a report from the peer's host, or from a firewall, that no process listens on the peer's port.
     pub(crate) fn on_refused(&mut self, now: Instant, node: NodeId) {
         let short = node.short();
@@ -296,14 +304,15 @@ impl Membership {
         }
         let suspect = peer.boot.filter(|_| peer.state == MemberState::Alive);
         let suspect = suspect.map(|boot| self.own_suspicion(SwimId { short, boot }, peer.incarnation));
-        self.refusals.insert(short, Refusal { since: now, contradicted: false, vouched: false });
         let window = self.restart_window();
+        let until = now + window + self.extra_window(short);
+        self.refusals.insert(short, Refusal { until, contradicted: false, vouched: false });
         // Recheck twice: early enough for relays to reply, then just in time for a direct reply. The member must not be
         // declared down only because the rumour of its return was lost.
         for eighths in [4, 7] {
             self.timers.add(now + (window / 8).saturating_mul(eighths), Due::RecheckRefused(short));
         }
-        self.timers.add(now + window, Due::WindowEnds(short));
+        self.timers.add(until, Due::WindowEnds(short));
         if let Some(update) = suspect {
             self.apply(now, update, MemberReason::Refusal, true);
             // Ping through relays first, so they learn of the suspicion. Otherwise a relay whose ping is refused would
@@ -328,9 +337,8 @@ impl Membership {
     }
 
     pub(super) fn on_window_end(&mut self, now: Instant, short: u64) {
-        let window = self.restart_window();
         // The timer may belong to an earlier window.
-        let is_over = |refusal: &Refusal| !refusal.vouched && refusal.since + window <= now;
+        let is_over = |refusal: &Refusal| !refusal.vouched && refusal.until <= now;
         let Some(refusal) = self.refusals.get(&short).copied().filter(is_over) else { return };
         self.refusals.remove(&short);
         let Some(peer) = self.table.get(short).filter(|peer| peer.state == MemberState::Suspect) else { return };
@@ -340,7 +348,8 @@ impl Membership {
         }
         // If no member was heard, not even the pinged relays, a rejecting firewall may have cut off this node instead.
         // In a cluster of two, neither node can tell.
-        let is_cut_off = self.table.len() > 1 && self.heard_any + self.timing.restart_window / 2 <= now;
+        let since_first_recheck = self.timing.restart_window / 2 + self.extra_window(short);
+        let is_cut_off = self.table.len() > 1 && self.heard_any + since_first_recheck <= now;
         if is_cut_off && peer.boot.is_some() {
             self.suspicions.remove(&short);
             return self.set_state(

@@ -56,8 +56,7 @@ impl Isolation {
         let is_new = match state {
             MemberState::Down => self.on_down(node, gossip.roster_size(), now),
             MemberState::Suspect if reason == MemberReason::Silence => {
-                // The lag lengthens both phases of a probe that fails.
-                self.on_failed_probe(gossip.roster_size(), gossip.probe_period() + gossip.input_lag(now) * 2, now)
+                self.on_failed_probe(gossip.roster_size(), gossip.probe_timeout(node, now), now)
             }
             MemberState::Alive | MemberState::Left => {
                 self.lost.remove(&node);

@@ -1,6 +1,7 @@
 //! Membership tests that pass packets between members by hand.
 
 mod cluster;
+mod far;
 mod oracle;
 
 use alloc::vec::Vec;
