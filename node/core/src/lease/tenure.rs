@@ -23,6 +23,8 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The pause between two inquiries. It doubles from the first to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// How long all voters get for their first answer in a tenure.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// The tenures of this node's groups.
 pub(crate) type Tenures = BTreeMap<GroupId, Tenure>;
@@ -63,6 +65,8 @@ pub(crate) struct Tenure {
     /// Answers to lower ballots are of an earlier tenure or an earlier list of voters.
     first_ballot: u64,
     answers: BTreeMap<NodeId, Answer>,
+    /// When this node began to collect the answers.
+    answers_since: Instant,
     inquire_at: Instant,
     pause: Duration,
 }
@@ -81,6 +85,7 @@ impl Tenure {
             majority: VoterList::majority(list.voters.len()),
             first_ballot: next_ballot,
             answers: BTreeMap::new(),
+            answers_since: now,
             inquire_at: now,
             pause: FIRST_PAUSE,
         }
@@ -131,6 +136,11 @@ impl Tenure {
         self.of_majority(|answer| answer.idle.saturating_add(now.since(answer.received)))
     }
 
+    /// True if this node has just got the lease, so that further voters may yet answer for the first time.
+    pub(crate) fn expects_answers(&self, now: Instant) -> bool {
+        self.is_held(now) && now < self.answers_since + ANSWER_TIME
+    }
+
     /// The epoch under which this node may write the record, if it knows the value with the term `known`.
     pub(crate) fn epoch_to_write(&self, known: Term, now: Instant) -> Option<Epoch> {
         // A chosen value is on a majority's disks. If a majority has none above `known`, no later one was chosen.
@@ -173,6 +183,7 @@ impl Tenure {
         self.majority = VoterList::majority(list.voters.len());
         self.first_ballot = next_ballot;
         self.answers.clear();
+        self.answers_since = now;
         self.hurry(now);
     }
 

@@ -33,6 +33,27 @@ fn standby_with_the_lease_starts_its_replica_during_the_isolation_hold() -> Resu
         .settle("60s", [])
 }
 
+/// All five hosts are voters. The standby's own grant lasts 4 s longer than the majority's, and its answer comes first.
+#[test]
+fn standby_that_the_home_reached_last_does_not_wait_for_its_own_grant() -> Result<(), String> {
+    Story::cluster(5)
+        .start(Start::Running)
+        .service(&DB.replace("stacks: 1/host", "on: [0]"))
+        .limits("{failover: 8s}")
+        .at("1s")
+        .order(Order::Data(DataOrder::FailOver), [0])
+        .at("2s")
+        .order(Order::Data(DataOrder::NameStandby), [1])
+        .at("60s")
+        .cut(Cut::Pairs, [0, 2, 0, 3, 0, 4])
+        .at("64s")
+        .crash(Crash::Hosts, [0])
+        .at("80s")
+        .heal([])
+        .restart(DiskState::Kept, [0])
+        .settle("60s", [])
+}
+
 /// A takeover has to wait for the end of the old home's lease, which lasts 10 s from its last renewal.
 #[test]
 fn failover_of_a_home_that_is_cut_off_counts_from_the_cut() {

@@ -127,6 +127,11 @@ impl Watch {
             // A node that has just got the lease asks the voters anew. It keeps the lease while it waits for them.
             return Some(if self.is_willing { Wish::Decide } else { Wish::Watch });
         };
+        if self.is_willing && idle < LEASE && tenure.expects_answers(now) {
+            // The first answers may include that of a voter which the home has reached for longer than a majority.
+            // A node that gave the lease up for that would request it again as soon as the other voters have answered.
+            return Some(Wish::Decide);
+        }
 
         self.inspect_copy(tick, record, idle);
         let free_at = self.find_end_of_wait(idle, now);
