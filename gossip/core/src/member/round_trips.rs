@@ -120,6 +120,11 @@ impl RoundTrips {
     pub(super) const fn is_remote(&self) -> bool {
         self.slow_probes.count_ones() >= REMOTE_PROBES
     }
+
+    /// True if none of the recent probes was slow.
+    pub(super) const fn is_all_near(&self) -> bool {
+        self.slow_probes == 0
+    }
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ pub(super) struct Survey {
     /// The index of the next member to ask.
     next: usize,
     rests_until: Instant,
+    /// True for the pass that tells the members that this node is near again.
+    is_retraction: bool,
 }
 
 impl Membership {
@@ -34,11 +36,21 @@ impl Membership {
             return;
         }
         let probes = u32::try_from(self.table.len() * REST_ROUNDS).unwrap_or(u32::MAX);
-        self.survey = Survey { pass: 1, next: 0, rests_until: now + self.timing.probe_period.saturating_mul(probes) };
+        let rests_until = now + self.timing.probe_period.saturating_mul(probes);
+        self.survey = Survey { pass: 1, next: 0, rests_until, is_retraction: false };
         self.timers.set(Slot::Survey, now);
     }
 
-    /// Asks the next members, except those that are known to be near.
+    /// Asks all members once more if this node was slow only for a while, as behind a full uplink. They would otherwise
+    /// be late to find it dead, until each has probed it again.
+    pub(super) fn consider_retraction(&mut self, now: Instant) {
+        if self.survey.pass > 0 && !self.survey.is_retraction && self.round_trips.is_all_near() {
+            self.survey = Survey { pass: PASSES + 1, next: 0, is_retraction: true, ..self.survey };
+            self.timers.set(Slot::Survey, now);
+        }
+    }
+
+    /// Asks the next members. Only a retraction asks those that are known to be near.
     pub(super) fn advance_survey(&mut self, now: Instant) {
         let target = SwimId { short: self.me.short(), boot: self.boot };
         let number = self.survey.pass;
@@ -46,7 +58,7 @@ impl Membership {
         for index in self.survey.next..end {
             let Some(peer) = self.table.at(index) else { continue };
             let to = peer.node.short();
-            if peer.active().is_some() && !self.round_trips.is_near(to) {
+            if peer.active().is_some() && (self.survey.is_retraction || !self.round_trips.is_near(to)) {
                 self.round_trips.on_ping(now, Ping { to, purpose: Purpose::Survey, number });
                 self.send_to(peer, peer.boot, Message::PingReq { target, number });
             }

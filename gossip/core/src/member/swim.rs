@@ -196,6 +196,7 @@ impl Membership {
     /// Learns the round trip to the sender of a reply.
     fn time_reply(&mut self, now: Instant, sender: SwimId, purpose: Purpose, number: u8) {
         self.round_trips.on_reply(now, Ping { to: sender.short, purpose, number }, !self.lag.is_zero());
+        self.consider_retraction(now);
     }
 
     /// Handles a direct or forwarded ack for a probe.

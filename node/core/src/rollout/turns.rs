@@ -68,6 +68,8 @@ struct Progress {
     early: BTreeSet<Slot>,
     /// When a slot last became ready after an early turn.
     early_done_at: Option<Instant>,
+    /// Since when each own ready replica has waited only for old failing ones.
+    stuck_since: BTreeMap<Slot, Instant>,
     /// Slots above this one were added after all others were updated.
     last_updated: Option<u32>,
     /// When a slot last became done.
@@ -222,6 +224,7 @@ impl Progress {
             open: 0,
             early: BTreeSet::new(),
             early_done_at: None,
+            stuck_since: BTreeMap::new(),
             last_updated: None,
             done_at: None,
             recent_runs: BTreeMap::new(),
@@ -248,7 +251,10 @@ impl Progress {
             let replica = ReplicaKey { service: service.clone(), slot: Slot::Number(slot) };
             let mut has_waited = || *self.overlapping_since.entry(slot).or_insert(now) + YIELD_TIMEOUT <= now;
             let is_ready = is_ready(view, &replica, current.revision);
-            is_ready && (!keeps_old(view, &replica, current.revision) || has_waited()) || failed.contains(&replica.slot)
+            // A lost slot still holds the stop of the next one, until it has an owner or is known to fit nowhere.
+            (is_ready && (!keeps_old(view, &replica, current.revision) || has_waited()))
+                || (unready::is_lost(view, &replica, current.revision) && has_waited())
+                || failed.contains(&replica.slot)
         };
         let is_fresh = |slot: &u32| !self.beyond.contains(slot) && is_done(*slot);
         let fresh: Vec<u32> = (self.front + 1..=self.open).filter(is_fresh).collect();

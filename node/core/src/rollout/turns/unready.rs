@@ -8,7 +8,7 @@
 //!
 //! - a slot that fits on no node;
 //! - a failure that the policy tolerates;
-//! - a failing replica that cannot get an early turn. It holds only the last ready replica.
+//! - a failing replica that cannot get an early turn, or does not take it. It holds only the last ready replica.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -22,11 +22,13 @@ use dunlin_gossip::time::{Duration, Instant};
 
 use super::relapse::keeps_old_revision;
 use super::{Progress, Turns, canary, is_halted, skipped_slots};
-use crate::nodes::drain;
 use crate::view::{InForce, View};
 
 /// The pause between two checks of a held replica. Some causes of a hold end without a change of any record.
 const RECHECK: Duration = Duration::from_millis(500);
+/// How long a ready replica waits if all slots that hold it are old and failing, and none begins its update. Their
+/// nodes may be drained, faulty or of a version without early turns.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why a ready replica is to stop before its slot is ready elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +77,19 @@ impl Turns {
             let rests = progress.early_done_at.is_some_and(|at| at + policy.delay > now);
             is_held = rests || was_halted_meanwhile(view, replica, current.revision, &policy);
         }
-        is_held = is_held || self.find_awaited(view, replica, cause, is_unplaceable, now).is_some();
+        if !is_held {
+            let find = |is_old_stuck| self.find_awaited_slot(view, replica, cause, &is_unplaceable, is_old_stuck, now);
+            is_held = find(false).is_some();
+            let waits_only_for_old = is_held && find(true).is_none();
+            if let Some(progress) = self.services.get_mut(&replica.service) {
+                if waits_only_for_old {
+                    let since = *progress.stuck_since.entry(replica.slot).or_insert(now);
+                    is_held = now < since + STUCK_TIMEOUT + policy.delay;
+                } else {
+                    progress.stuck_since.remove(&replica.slot);
+                }
+            }
+        }
 
         if is_held {
             self.held.insert(replica.clone());
@@ -99,6 +113,19 @@ impl Turns {
         replica: &ReplicaKey,
         cause: StopCause,
         is_unplaceable: impl Fn(&ReplicaKey) -> bool,
+        now: Instant,
+    ) -> Option<ReplicaKey> {
+        self.find_awaited_slot(view, replica, cause, is_unplaceable, false, now)
+    }
+
+    /// Does the work of [`Self::find_awaited`]. With `is_old_stuck`, old failing replicas are not expected to update.
+    fn find_awaited_slot(
+        &self,
+        view: &View,
+        replica: &ReplicaKey,
+        cause: StopCause,
+        is_unplaceable: impl Fn(&ReplicaKey) -> bool,
+        is_old_stuck: bool,
         now: Instant,
     ) -> Option<ReplicaKey> {
         let service = &replica.service;
@@ -137,7 +164,9 @@ impl Turns {
                 }
                 Readiness::Unready { is_old: false, is_failing: true }
                     if policy.on_failure == FailureAction::Continue => {}
-                Readiness::Unready { is_failing: true, .. } if !may_repair || is_behind_canary(other.slot) => {
+                Readiness::Unready { is_failing: true, is_old }
+                    if !may_repair || (is_old && is_old_stuck) || is_behind_canary(other.slot) =>
+                {
                     beyond_repair.push(other);
                 }
                 Readiness::Unowned if is_unplaceable(&other) && !was_displaced(other.slot) => {}
@@ -237,9 +266,12 @@ fn is_limited(current: &InForce, policy: &UpdatePolicy) -> bool {
 }
 
 /// True if old replicas that are not ready update first. A service that starts first needs no such order, because its
-/// ready replicas stop only for ready ones. A global one does, because it stops first on a cordoned node.
+/// ready replicas stop only for ready ones. But it stops first to free a port, and a global one on a cordoned node.
 fn has_early_turns(current: &InForce, policy: &UpdatePolicy) -> bool {
-    is_limited(current, policy) && (policy.order == UpdateOrder::StopFirst || current.service.mode == Mode::Global)
+    let may_stop_first = policy.order == UpdateOrder::StopFirst
+        || current.service.mode == Mode::Global
+        || current.service.spec.ports.iter().any(|port| port.published.is_some());
+    is_limited(current, policy) && may_stop_first
 }
 
 fn count_places(policy: &UpdatePolicy) -> usize {
@@ -253,10 +285,19 @@ fn was_halted_meanwhile(view: &View, replica: &ReplicaKey, revision: RevisionId,
         && !view.failures(&replica.service, revision).any(|failure| failure.replica.slot == replica.slot)
 }
 
-/// True if a replica has a claim that must leave its node, and a successor.
+/// True if a replica has a claim that must leave its node.
 fn is_moving(view: &View, replica: &ReplicaKey) -> bool {
     view.of_replica(replica).any(|(node, _, alloc)| alloc.phase.is_live() && view.is_leaving(node, alloc))
-        && drain::successors(view, replica).next().is_some()
+}
+
+/// True if a slot has no owner since the host of its old replica was lost. Unlike a slot that the update has left without
+/// room, it says nothing against the new revision.
+pub(super) fn is_lost(view: &View, replica: &ReplicaKey, revision: RevisionId) -> bool {
+    let live = || view.of_replica(replica).filter(|(.., alloc)| alloc.phase.is_live());
+    live().any(|(.., alloc)| alloc.revision != revision)
+        && !live().any(|(node, ..)| view.is_up(node))
+        && !view.is_taken(replica, revision)
+        && view.refusals(replica).next().is_none()
 }
 
 /// The wanted replicas of a service, in order. For a global service, these are the claimed ones.

@@ -172,11 +172,22 @@ fn start_first_update_does_not_wait_for_unhealthy_replica() {
 
 #[test]
 fn slot_that_fits_nowhere_blocks_no_update() {
+    for slot in [0, 2] {
+        let (mut cluster, owners) = start(3, version(3, "1"), RolloutPolicy::default());
+        cluster.kill(owners[slot]);
+        cluster.until("it is down", 20, |f| member(f, owners[1], owners[slot]) == Some(MemberState::Down));
+        cluster.deploy(owners[1], &[("web", version(3, "2"))]);
+        cluster.until("the other two are new", 90, |f| count_ready(f, Some("2")) == 2);
+    }
+}
+
+#[test]
+fn unhealthy_replica_that_cannot_leave_its_drained_node_blocks_no_update_for_good() {
     let (mut cluster, owners) = start(3, version(3, "1"), RolloutPolicy::default());
-    cluster.kill(owners[2]);
-    cluster.until("it is down", 20, |f| member(f, owners[0], owners[2]) == Some(MemberState::Down));
+    break_host(&mut cluster, owners[2]);
+    order(&mut cluster, owners[2], OrderEdit::Drain { deadline: None });
     cluster.deploy(owners[0], &[("web", version(3, "2"))]);
-    cluster.until("the other two are new", 20, |f| count_ready(f, Some("2")) == 2);
+    cluster.until("the other two are new", 300, |f| count_ready(f, Some("2")) == 2);
 }
 
 #[test]
