@@ -9,7 +9,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ServiceKey, StackName};
 
 use super::{Risk, Supposed};
-use crate::text::node_name;
+use crate::text::{node_name, replica_text};
 use crate::view::View;
 use crate::view::headers::live_headers;
 use crate::view::mounts::list_mount_points;
@@ -55,13 +55,19 @@ impl Supposed {
     pub(super) fn find_next_host(&self, view: &View, key: &ServiceKey) -> Option<NodeId> {
         let is_left = |node| view.is_up(node) && !self.gone.contains(&node_name(view, node));
         let spec = &view.services().get(key)?.service.spec;
-        if view.of_service(key).any(|(node, _, alloc)| alloc.ready && is_left(node)) || !view.ties(key, spec).is_empty()
-        {
+        let name = key.to_string();
+        let moves = self.changes.iter().filter(|it| it.replica.rsplit_once('.').is_some_and(|it| it.0 == name));
+
+        // A preempted replica moves although its node is left.
+        let moved: BTreeSet<&String> = moves.clone().map(|it| &it.replica).collect();
+        let mut kept = view.of_service(key).filter(|(node, _, alloc)| alloc.ready && is_left(*node));
+        if kept.any(|(.., alloc)| !moved.contains(&replica_text(view, &alloc.replica))) {
+            return None;
+        }
+        if !view.ties(key, spec).is_empty() {
             return None;
         }
 
-        let name = key.to_string();
-        let moves = self.changes.iter().filter(|it| it.replica.rsplit_once('.').is_some_and(|it| it.0 == name));
         let host = moves.map(|it| &it.to).find(|to| !to.is_empty())?;
         live_headers(view).map(|(node, _)| node).find(|node| node_name(view, *node) == *host)
     }

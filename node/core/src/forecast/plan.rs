@@ -24,7 +24,9 @@ use crate::history::ChangedService;
 use crate::network::{self, cluster_ports};
 use crate::nodes::drain::max_parallel_moves;
 use crate::projection::turns::{StopFirstQueue, queue_kept, replace_in_place};
-use crate::projection::{QueuedReplica, empty_ledger, headroom, place_all, refusals, take_leaseless, untaken, waiting};
+use crate::projection::{
+    Placements, QueuedReplica, empty_ledger, headroom, place_all, refusals, take_leaseless, untaken, waiting,
+};
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
 use crate::validate;
@@ -120,7 +122,9 @@ pub fn plan(
             }
         }
     }
-    let moves = place_all(&mut ledger, &mut preemption, &after, &candidates, queued, rolling, moves);
+    let mut placements = Placements { moves, ..Placements::default() };
+    place_all(&mut ledger, &mut preemption, &after, &candidates, queued, rolling, &mut placements);
+    let moves = placements.moves;
     let keep = keep.iter().filter(|replica| !moves.contains_key(*replica)).count();
     changes.extend(moves.into_values());
     changes.sort();

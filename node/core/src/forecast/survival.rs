@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataGroup, GroupId, Mode, Prefer, ServiceKey, StackName, VolumeName};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::data_loss::DataChange;
 use super::paths::{Partition, list_relays};
+use super::urls::has_ready;
 use super::visitors::list_serving_entries;
 use super::{DataAction, Move, UrlChange, reach};
 use crate::data::deploy::host_paths::{HOME_REMEDY, list_left_behind};
@@ -26,6 +28,8 @@ use crate::view::View;
 const DETECTION: u64 = 4;
 /// How many entries are supposed lost in turn. They all fail alike, so the rest would only lengthen a list of names.
 const MAX_CRITICAL_ENTRIES: usize = 3;
+/// How many hosts are supposed lost in turn because their replicas could preempt others. A guess: each costs a forecast.
+const MAX_PREEMPTING_HOSTS: usize = 32;
 
 /// The predicted effect on one stack.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -97,7 +101,7 @@ fn explain_unarmed(view: &View, voters: &[NodeId], volume: &str) -> (String, Str
 /// True if a service should have a ready replica and has none.
 fn is_down(view: &View, key: &ServiceKey, mode: Mode) -> bool {
     matches!(mode, Mode::Replicated(1..))
-        && !view.of_service(key).any(|(node, _, alloc)| view.is_up(node) && alloc.ready)
+        && !has_ready(view, key)
         && !view.list_ended_slots(key).into_values().any(|has_succeeded| has_succeeded)
 }
 
@@ -229,10 +233,29 @@ pub(super) fn judge(view: &View, voters: &[NodeId], effects: &Effects<'_>) -> Ve
     rows.collect()
 }
 
+/// The hosts of replicas that could preempt others after a loss, starting with the host that has most of those.
+fn list_preempting_hosts(view: &View) -> Vec<NodeId> {
+    let mut has_victims = BTreeMap::new();
+    let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for (key, current) in view.services().iter().filter(|(_, current)| !current.service.mode.is_global()) {
+        let priority = current.service.spec.priority;
+        if !*has_victims.entry(priority).or_insert_with(|| view.has_preemptible(priority)) {
+            continue;
+        }
+        for (node, ..) in view.of_service(key).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node)) {
+            *counts.entry(node).or_default() += 1;
+        }
+    }
+
+    let mut hosts: Vec<(NodeId, usize)> = counts.into_iter().collect();
+    hosts.sort_by_key(|(_, count)| Reverse(*count));
+    hosts.into_iter().map(|(node, _)| node).collect()
+}
+
 /// The nodes whose loss is enough to find each stack that would not survive the loss of some node: the homes of data
-/// and the standbys of those that are down, the voters, the owners of floating addresses, and a host of each service.
-/// With sites or entries, also a relay, a few entries, one of each IP family, a keeper of each public name, and an
-/// entry among the hosts of each service.
+/// and the standbys of those that are down, the voters, the owners of floating addresses, a host of each service, and
+/// the hosts of replicas that could preempt. With sites or entries, also a relay, a few entries, one of each IP family,
+/// a keeper of each public name, and an entry among the hosts of each service.
 #[must_use]
 pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
     let standbys = view.data_groups().values().filter(|group| !view.is_up(group.home)).filter_map(|it| it.standby);
@@ -242,6 +265,7 @@ pub fn list_critical_nodes(view: &View, voters: &[NodeId]) -> BTreeSet<NodeId> {
     });
     let owners = crate::network::open_ports::OpenPorts::new(view).owners.into_values();
     let mut nodes: BTreeSet<NodeId> = homes.chain(hosts).chain(owners).chain(voters.iter().copied()).collect();
+    nodes.extend(list_preempting_hosts(view).into_iter().take(MAX_PREEMPTING_HOSTS));
 
     if !view.sites().is_empty() || !view.sites().entries().is_empty() {
         nodes.extend(list_relays(view).next());

@@ -229,9 +229,11 @@ fn predict_routes(
             _ => has_local_proxy,
         };
         let needed = joined.auth_servers.iter().map(|(_, server)| *server).chain([joined.service]);
-        let lost: Vec<String> = needed.filter(|key| interrupted.contains(*key)).map(ToString::to_string).collect();
+        let lost: Vec<&ServiceKey> = needed.filter(|key| interrupted.contains(*key)).collect();
         if !has_proxy || !lost.is_empty() {
-            let returns = has_proxy && lost.iter().all(|service| placed.contains(service.as_str()));
+            // A service that only waits for a dependency keeps its replicas, and so needs no new ones.
+            let will_run = |key| has_ready(open_after.view, key) || placed.contains(key.to_string().as_str());
+            let returns = has_proxy && lost.into_iter().all(will_run);
             urls.push(UrlChange {
                 service: joined.service.to_string(),
                 url: joined.route.url(),
@@ -278,6 +280,10 @@ fn add_successors(view: &View, after: &mut View, moves: &[Move]) {
 
 /// The services that have a ready replica in `view` and none in `after`.
 pub(super) fn interrupted(view: &View, after: &View) -> BTreeSet<ServiceKey> {
-    let is_ready = |view: &View, key| view.of_service(key).any(|(node, _, alloc)| alloc.ready && view.is_up(node));
-    view.services().keys().filter(|key| is_ready(view, key) && !is_ready(after, key)).cloned().collect()
+    view.services().keys().filter(|key| has_ready(view, key) && !has_ready(after, key)).cloned().collect()
+}
+
+/// True if a service has a ready replica on a node that is up.
+pub(super) fn has_ready(view: &View, key: &ServiceKey) -> bool {
+    view.of_service(key).any(|(node, _, alloc)| alloc.ready && view.is_up(node))
 }

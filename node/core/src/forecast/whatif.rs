@@ -10,7 +10,8 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, RevisionId, ServiceKey, ServiceSpec, Slot, StackName,
+    AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot,
+    StackName,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_placement::ConstraintSet;
@@ -27,7 +28,7 @@ use super::{Headroom, Move, ReplicaAction, partition};
 use crate::contract::{Rejection, RequestRejection};
 use crate::dns_names;
 use crate::projection::has_majority;
-use crate::projection::moves::{Claimed, predict_moves};
+use crate::projection::moves::{Claimed, Projection, predict_moves};
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 
@@ -160,19 +161,24 @@ fn predict(
     let mut data = predict_loss(view, &mut after, voters, gone, paths);
     data.extend(list_cut_off(view, &cut_off, &data));
     data.extend(move_protected(view, &mut after, drained));
-    // Compute this before removing the other drained replicas. They run until their successors are ready, so they never
-    // leave a DNS name without replicas.
+    let leaving = end_leaving(&mut after);
+    let Projection { moves, preempted, headroom } = predict_moves(view, &after, voters, &leaving, added.clone());
+    end_preempted(&mut after, &preempted);
+
+    // Drained replicas run until their successors are ready, so they interrupt no service and empty no DNS name.
+    for (node, id, alloc) in &leaving {
+        after.set_allocation(*node, *id, Some(Arc::clone(alloc)));
+    }
     let names_empty = names_empty(view, &after);
     let interrupted = urls::interrupted(view, &after);
-    let leaving = end_leaving(&mut after);
-    let (moves, headroom) = predict_moves(view, &after, voters, &leaving, added.clone());
     let stay = moves.iter().filter(|change| change.action() == Some(ReplicaAction::Stay));
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect_set();
     for (node, id, alloc) in leaving {
-        if stay.contains(replica_text(view, &alloc.replica).as_str()) {
-            after.set_allocation(node, id, Some(alloc));
+        if !stay.contains(replica_text(view, &alloc.replica).as_str()) {
+            after.set_allocation(node, id, None);
         }
     }
+
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
     let partition_risks = partition::find_risks(&after, voters, &lost, paths, &moves);
@@ -205,7 +211,8 @@ fn predict(
     (supposed, public.stacks)
 }
 
-/// These services, and all that depend on one that would start again, directly or not.
+/// These services, and all that depend on one that would start again, directly or not. A dependent keeps running, but
+/// may fail its requests meanwhile.
 fn with_dependents(view: &View, services: &BTreeSet<ServiceKey>, moves: &[Move]) -> BTreeSet<ServiceKey> {
     let placed = moves.iter().filter(|change| !change.lacks_place());
     let placed: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect_set();
@@ -286,6 +293,15 @@ fn end_without_majority(after: &mut View, voters: &[NodeId]) {
     }
     let leased = after.services().iter().filter(|(_, current)| current.service.spec.prefer == Prefer::Majority);
     let all = leased.flat_map(|(key, _)| after.of_service(key));
+    let ended: Vec<(NodeId, AllocId)> = all.map(|(node, id, _)| (node, id)).collect();
+    for (node, id) in ended {
+        after.set_allocation(node, id, None);
+    }
+}
+
+/// Removes the allocations of the preempted replicas.
+fn end_preempted(after: &mut View, preempted: &[ReplicaKey]) {
+    let all = preempted.iter().flat_map(|replica| after.of_replica(replica));
     let ended: Vec<(NodeId, AllocId)> = all.map(|(node, id, _)| (node, id)).collect();
     for (node, id) in ended {
         after.set_allocation(node, id, None);

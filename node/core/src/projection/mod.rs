@@ -173,6 +173,8 @@ pub(crate) struct QueuedReplica<'a> {
     pub(crate) preempted_by: Option<&'a ReplicaKey>,
     /// True if the old allocation keeps running until its successor is ready. The successor cannot preempt.
     pub(crate) is_kept: bool,
+    /// True if a later pass will try again, so that the replica neither preempts nor is reported as waiting yet.
+    pub(crate) is_patient: bool,
     /// The number of rounds in which other replicas of its service go first.
     pub(crate) round: usize,
 }
@@ -180,7 +182,7 @@ pub(crate) struct QueuedReplica<'a> {
 impl<'a> QueuedReplica<'a> {
     /// A replica without an owner.
     pub(crate) const fn open(waiting: WaitingReplica<'a>, from: Option<NodeId>) -> Self {
-        Self { waiting, from, has_waited: false, preempted_by: None, is_kept: false, round: 0 }
+        Self { waiting, from, has_waited: false, preempted_by: None, is_kept: false, is_patient: false, round: 0 }
     }
 }
 
@@ -189,8 +191,7 @@ fn turn(queued: &QueuedReplica<'_>) -> impl Ord + use<> {
     (Reverse(queued.waiting.spec.priority), queued.round, order_key(&queued.waiting))
 }
 
-/// Caches results for replicas that fit nowhere. Forecasts block the agent's main loop, so thousands of such replicas
-/// must not take much longer than dozens.
+/// Caches results for replicas that fit nowhere, so that thousands of them do not take much longer than dozens.
 #[derive(Default)]
 struct UnplacedCache<'a> {
     /// For each priority, whether any replica has a lower priority.
@@ -236,11 +237,23 @@ impl<'a> UnplacedCache<'a> {
     }
 }
 
-/// Places the queued replicas in order, and returns the final move of each.
+/// The decisions of one or more calls of [`place_all`].
+#[derive(Default)]
+pub(crate) struct Placements<'a> {
+    /// The last move of each replica. A preemption overwrites an earlier one.
+    pub(crate) moves: BTreeMap<&'a ReplicaKey, Move>,
+    /// The replicas that have found no node.
+    pub(crate) unplaced: Vec<QueuedReplica<'a>>,
+    /// The replicas that others have preempted.
+    pub(crate) preempted: BTreeSet<&'a ReplicaKey>,
+    /// Each replica that has found a node, as it was queued.
+    pub(crate) placed: BTreeMap<&'a ReplicaKey, QueuedReplica<'a>>,
+}
+
+/// Places the queued replicas in order, and adds the decisions to `placements`. True if any replica has found a node.
 ///
 /// A preempted replica is queued again behind all replicas of higher priority, so it can only preempt replicas of lower
-/// priority. The replicas in `rolling` stop when their turn in the rollout comes. `moves` holds earlier decisions,
-/// which preemption may overwrite.
+/// priority. The replicas in `rolling` stop when their turn in the rollout comes.
 pub(crate) fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     ledger: &mut PlanLedger<'a>,
     preemption: &mut Preemption<'a, F>,
@@ -248,12 +261,14 @@ pub(crate) fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     nodes: &[Candidate<'_>],
     mut queued: Vec<QueuedReplica<'a>>,
     mut rolling: StopFirstQueue<'a>,
-    mut moves: BTreeMap<&'a ReplicaKey, Move>,
-) -> BTreeMap<&'a ReplicaKey, Move> {
+    placements: &mut Placements<'a>,
+) -> bool {
+    let Placements { moves, unplaced, preempted, placed } = placements;
     for service in rolling.services() {
-        queued.extend(rolling.stop_next(service, ledger, view, nodes, preemption, &mut moves));
+        queued.extend(rolling.stop_next(service, ledger, view, nodes, preemption, moves));
     }
-    let mut unplaced = UnplacedCache::default();
+    let mut cache = UnplacedCache::default();
+    let mut has_placed = false;
     let mut ended = BTreeSet::<&ReplicaKey>::new();
     let mut open = BTreeMap::new();
     let mut count = 0_usize;
@@ -269,11 +284,25 @@ pub(crate) fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         if is_kept && ended.contains(waiting.replica) {
             continue;
         }
-        let (mut end, victims) = place_one(ledger, view, nodes, preemption, &mut unplaced, &next);
+        let (mut end, victims) = place_one(ledger, view, nodes, preemption, &mut cache, &next);
         // A replica's old and new revisions may both be preempted, but the replica is queued only once.
-        queued.extend(victims.into_iter().filter(|victim| ended.insert(victim.waiting.replica)));
+        for mut victim in victims.into_iter().filter(|victim| ended.insert(victim.waiting.replica)) {
+            // A replica that has only just found a node keeps the origin that it had before.
+            if let Some(earlier) = placed.remove(victim.waiting.replica) {
+                victim.from = earlier.from;
+                victim.has_waited = earlier.has_waited;
+                moves.remove(victim.waiting.replica);
+            }
+            queued.push(victim);
+        }
         if matches!(end, Some((None, _))) && from.is_some() {
             end = place_despite_refusals(ledger, view, nodes, preemption, &waiting).or(end);
+        }
+        if matches!(end, Some((Some(_), _))) {
+            placed.insert(waiting.replica, next);
+            has_placed = true;
+        } else {
+            unplaced.push(next);
         }
         // There is no move if a global service excludes the slot's node, or if the replica keeps waiting.
         let Some((head, mut why)) = end else { continue };
@@ -296,16 +325,17 @@ pub(crate) fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         let action = action.to_string();
         moves.insert(waiting.replica, Move { replica, action, from: text(from), to: text(to), why });
         if head.is_some() {
-            let more = rolling.follow(waiting.replica, ledger, view, nodes, preemption, &mut moves);
+            let more = rolling.follow(waiting.replica, ledger, view, nodes, preemption, moves);
             queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));
         }
     }
-    rolling.stay(view, &mut moves);
-    moves
+    rolling.stay(view, moves);
+    preempted.append(&mut ended);
+    has_placed
 }
 
 /// The index of a replica's node, or the reasons why it has none. The outer `None` means that there is no move to
-/// report: a global service excludes the slot's node, or the replica keeps waiting.
+/// report: a global service excludes the slot's node, or the replica keeps waiting or is patient.
 type Outcome = Option<(Option<usize>, Vec<String>)>;
 
 /// Places one replica. Also returns the replicas that it preempts, which then need a node themselves.
@@ -323,7 +353,7 @@ fn place_one<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         preemption.assign(head, &request, ledger);
         return (Some((Some(head), Vec::new())), Vec::new());
     }
-    if !ledger.slot_suits(&request) {
+    if queued.is_patient || !ledger.slot_suits(&request) {
         return (None, Vec::new());
     }
     let may_preempt = !queued.is_kept && unplaced.may_preempt(view, waiting);

@@ -1,42 +1,59 @@
 //! Projects the moves of replicas between two views.
+//!
+//! The order decides who gets scarce room, so it follows a real loss. Nodes first place all that fits without a
+//! preemption, and try the rest again after each change. They preempt some seconds later. A standby takes data over
+//! later still, once the lease of its home has expired.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, ReplicaKey};
-use dunlin_placement::WaitingReplica;
-use dunlin_placement::preempt::Preemption;
+use dunlin_gossip::model::{AllocId, Allocation, ReplicaKey, ServiceKey};
+use dunlin_placement::preempt::{Preemption, Tenant};
+use dunlin_placement::{Candidate, PlanLedger, WaitingReplica};
 
 use super::turns::{StopFirstQueue, queue_kept};
 use super::{
-    Headroom, Move, QueuedReplica, ReplicaAction, empty_ledger, headroom, keep_old_revisions, place_all, refusals,
-    take_leaseless, untaken, waiting,
+    Headroom, Move, Placements, QueuedReplica, ReplicaAction, empty_ledger, headroom, keep_old_revisions, place_all,
+    refusals, take_leaseless, untaken, waiting,
 };
 use crate::claims::rebalance::plan_moves;
 use crate::nodes::drain::max_parallel_moves;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 
+/// The most passes over the replicas that have found no node. Each link in a chain of affinities can need one.
+const MAX_PASSES: usize = 12;
+
 /// An allocation with its node and id.
 pub(crate) type Claimed = (NodeId, AllocId, Arc<Allocation>);
 
+/// The result of [`predict_moves`].
+pub(crate) struct Projection {
+    pub(crate) moves: Vec<Move>,
+    /// The replicas that would stop to make room for others.
+    pub(crate) preempted: Vec<ReplicaKey>,
+    pub(crate) headroom: Headroom,
+}
+
 /// Places three groups of replicas: those that lose their owner, those in `leaving` (from drained nodes), and those
-/// that rebalancing moves to new nodes. Returns the moves and the free resources.
+/// that rebalancing moves to new nodes.
 pub(crate) fn predict_moves(
     view: &View,
     after: &View,
     voters: &[NodeId],
     leaving: &[Claimed],
     added: Vec<NodeId>,
-) -> (Vec<Move>, Headroom) {
+) -> Projection {
     let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect_set();
     let waited = untaken(view);
     let mut open = untaken(after);
     let has_waited = |replica: &ReplicaKey| waited.contains_key(replica);
+    // A replica that waits for its dependencies does not start because a node has changed.
+    open.retain(|replica, _| !has_waited(replica) || after.unmet_dependency(&replica.service).is_none());
     keep_old_revisions(view, &mut open, |replica| !has_waited(replica) && !leaving.contains(replica));
     let from = |replica: &ReplicaKey| owner(view, replica);
     let mut moves = take_leaseless(after, voters, &mut open, has_waited, from);
@@ -51,10 +68,18 @@ pub(crate) fn predict_moves(
         has_waited: has_waited(waiting.replica),
         ..QueuedReplica::open(waiting, from(waiting.replica))
     }));
+
+    let taken_over = list_taken_over(view, after);
+    let (late, early): (Vec<_>, Vec<_>) =
+        queued.into_iter().partition(|queued| taken_over.contains(&queued.waiting.replica.service));
     let mut preemption = Preemption::new(|node| after.tenants(node));
-    let nothing = StopFirstQueue::default();
-    let placed = place_all(&mut ledger, &mut preemption, after, &candidates, queued, nothing, BTreeMap::new());
-    moves.extend(placed.into_values());
+    let mut placements = Placements::default();
+    for arrivals in [early, late].into_iter().filter(|arrivals| !arrivals.is_empty()) {
+        placements.unplaced.extend(arrivals);
+        place_until_settled(&mut ledger, &mut preemption, after, &candidates, &mut placements);
+    }
+    moves.extend(placements.moves.into_values());
+
     for (relief, to) in plan_moves(after, &candidates, &mut ledger, added.into_iter()) {
         moves.push(Move {
             replica: replica_text(view, &relief.replica),
@@ -65,7 +90,40 @@ pub(crate) fn predict_moves(
         });
     }
     moves.sort();
-    (moves, headroom(&candidates, &ledger))
+    let preempted = placements.preempted.into_iter().cloned().collect();
+    Projection { moves, preempted, headroom: headroom(&candidates, &ledger) }
+}
+
+/// The services that need data whose home is down in `after`, and that another node has there.
+fn list_taken_over<'a>(view: &'a View, after: &View) -> BTreeSet<&'a ServiceKey> {
+    let mut services = BTreeSet::new();
+    for (volume, home) in view.volumes().iter().filter(|(_, home)| !after.is_up(home.node)) {
+        if after.locate_volume(volume).is_some_and(|node| node != home.node) {
+            services.extend(view.services_mounting(volume));
+        }
+    }
+    services
+}
+
+/// Tries the unplaced replicas until no more of them find a node. They preempt only once nothing else fits.
+fn place_until_settled<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
+    ledger: &mut PlanLedger<'a>,
+    preemption: &mut Preemption<'a, F>,
+    view: &'a View,
+    nodes: &[Candidate<'_>],
+    placements: &mut Placements<'a>,
+) {
+    let mut is_patient = true;
+    for pass in 1..=MAX_PASSES {
+        // Only an impatient pass reports the replicas that wait, so the last one has to be such.
+        is_patient &= pass < MAX_PASSES;
+        let queued = placements.unplaced.drain(..).map(|queued| QueuedReplica { is_patient, ..queued }).collect();
+        let has_placed = place_all(ledger, preemption, view, nodes, queued, StopFirstQueue::default(), placements);
+        if placements.unplaced.is_empty() || !(is_patient || has_placed) {
+            return;
+        }
+        is_patient = has_placed;
+    }
 }
 
 /// The node on which a replica runs.

@@ -82,7 +82,7 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
     for (node, id, _) in set.services.iter().flat_map(|key| view.of_service(key)) {
         after.set_allocation(node, id, None);
     }
-    let (changes, _) = predict_moves(view, &after, &[], &[], Vec::new());
+    let changes = predict_moves(view, &after, &[], &[], Vec::new()).moves;
     let waiting = changes.into_iter().find(|change| change.lacks_place())?;
     Some(format!("{} would have no node: {}", waiting.replica, waiting.why.join("; ")))
 }

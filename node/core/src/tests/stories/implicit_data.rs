@@ -8,6 +8,7 @@ use dunlin_gossip::model::{
 use super::*;
 use crate::contract::{DataOrigin, DriverEvent, RolloutOrder, StartSpec, WrittenData};
 use crate::data::deploy::copy_name;
+use crate::query::ask::{Change, Survival, suppose};
 use crate::{Node, query};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,6 +134,29 @@ fn single_replica_heals_until_it_writes_and_then_waits_for_its_data() {
     let (on, spec) = running(&cluster, "db.1");
     assert_eq!((on, mounted(&spec)), (home, vec!["rows"]));
     assert!(spec.data.contains(&VolumeName("rows".into())), "a lost volume must fail the start");
+}
+
+/// The verdicts of `whatif` on the loss of a host.
+fn judge_loss(cluster: &Cluster, n: usize) -> Vec<Survival> {
+    suppose(node(cluster, 0).view(), &[], &[Change::Lose(format!("node=n{n}"))]).expect("a known node").applications
+}
+
+#[test]
+fn whatif_calls_a_single_replica_safe_until_it_writes() {
+    let mut cluster = with_engines(3);
+    start(&mut cluster, db(1));
+    assert!(judge_loss(&cluster, running(&cluster, "db.1").0)[0].survives);
+
+    let home = write(&mut cluster, "db.1", "rows");
+    assert_eq!(judge_loss(&cluster, home)[0].risks[0].why, "rows has no other copy");
+}
+
+#[test]
+fn whatif_finds_no_risk_in_the_volume_of_one_of_several_replicas() {
+    let mut cluster = with_engines(3);
+    start(&mut cluster, db(2));
+    let home = write(&mut cluster, "db.1", "rows");
+    assert_eq!(judge_loss(&cluster, home), []);
 }
 
 #[test]

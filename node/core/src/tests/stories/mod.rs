@@ -64,6 +64,7 @@ mod standby_sites;
 mod startup;
 mod stopped_containers;
 mod stops;
+mod survival;
 mod together;
 mod tokens;
 mod ttl;

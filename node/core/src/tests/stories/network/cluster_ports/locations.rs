@@ -1,8 +1,8 @@
 //! Where cluster ports are open: the rows that `deploy` and `ps` print, forecasts, problems and events.
 
 use dunlin_gossip::model::{
-    ConstraintOp, ContainerOption, FloatingStatus, ForwardedPort, InterfaceAddress, Port, PortHolder, RestartCondition,
-    TakenPort, Workload,
+    ConstraintOp, ContainerOption, Dependency, FloatingStatus, ForwardedPort, InterfaceAddress, Port, PortHolder,
+    RestartCondition, StartCondition, TakenPort, Workload,
 };
 
 use super::*;
@@ -222,6 +222,24 @@ fn whatif_moves_the_floating_address_and_interrupts_its_url() {
     assert_eq!(drained.addresses[0].candidates, ["n0", "n2"]);
     let without_room = suppose(&cluster, ask::Change::Lose("node=n1,n2".into()));
     assert!(!without_room.urls[0].returns);
+}
+
+#[test]
+fn whatif_lets_a_route_and_a_port_return_with_a_dependency_from_another_host() {
+    for mut front in [routes::site("shop.lan"), web(1)] {
+        let mut cluster = lan();
+        add_floating_address(&mut cluster);
+        let service = ServiceName::new("cache").expect("a name");
+        front.spec.depends_on.push(Dependency { service, until: StartCondition::Started, revision: None });
+        let cache = constrained(containers(1), ConstraintOp::NotEqual, "n0");
+        written(&cluster.deploy(0, &[("cache", cache), ("web", on("n0", front))]));
+        cluster.until("web is ready", 30, |f| f.is_up("web", 1));
+
+        let (_, host) = cluster.placed("cache")[0];
+        let lost = suppose(&cluster, ask::Change::Lose(format!("node=n{host}")));
+        assert_eq!(Vec::from_iter(lost.urls.iter().map(|it| it.returns)), [true]);
+        assert!(lost.applications[0].survives, "{:?}", lost.applications);
+    }
 }
 
 #[test]
