@@ -334,6 +334,12 @@ step_sweep-data() {
   sweep 4 100 $(list_scenarios "$DUNLIN_BINARY" | grep -E '^(data|failover)-' | grep -vxE "$with_many_groups")
 }
 
+# Simulates the loss of hosts under random stacks, and compares each with the forecast of `whatif`
+step_sweep-forecasts() {
+  choose_binary
+  sweep 5 100 random-stacks
+}
+
 # Simulates the first two seeds of each scenario on 20 nodes, with all assertions
 step_sweep-fixed() {
   debug=$(build_debug_program dunlin)
@@ -359,9 +365,9 @@ step_sweep-small() {
 # Simulates scenarios on 500 nodes
 step_sweep-large() {
   choose_binary
-  # `swarm` generates its runs for small clusters only. Pings alone swamp so many hosts of `overloaded-crashes`.
+  # `swarm` and `random-stacks` generate only small clusters. Pings alone swamp so many hosts of `overloaded-crashes`.
   # `dead-engine` and `full-disk` update a global service one host at a time, and 100 hosts do not settle in time.
-  local left_out="swarm|overloaded-crashes|dead-engine|full-disk|$with_many_groups"
+  local left_out="swarm|random-stacks|overloaded-crashes|dead-engine|full-disk|$with_many_groups"
   sweep 500 "$(nproc)" $(list_scenarios "$DUNLIN_BINARY" | grep -vxE "$left_out")
 }
 

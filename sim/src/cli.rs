@@ -19,31 +19,49 @@ use crate::runner::{Run, Threads, run_one};
 use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
 pub use crate::search::shrink::{Progress, Shrunk};
 pub use crate::search::story::tell;
-use crate::search::swarm;
+use crate::search::{stacks, swarm};
 use crate::trace::causes::rerun::find_causes;
 pub use crate::trace::progress::{Notice, ProgressCounters};
 use crate::trace::recording::Recording;
 use crate::world::World;
 
-/// The name of the scenario that is generated from each seed.
-const SWARM: &str = "swarm";
-/// The default upper limit on the hosts of a swarm scenario.
-const SWARM_HOSTS: u32 = 20;
+/// The scenarios that are generated from each seed.
+static GENERATORS: [Generator; 2] = [
+    Generator { name: stacks::NAME, about: stacks::ABOUT, draw: stacks::draw },
+    Generator { name: "swarm", about: swarm::ABOUT, draw: swarm::draw },
+];
+/// The default upper limit on the hosts of a generated scenario.
+const GENERATED_HOSTS: u32 = 20;
+
+/// A built-in scenario without a file.
+struct Generator {
+    name: &'static str,
+    about: &'static str,
+    /// Takes a seed, and the most hosts.
+    draw: fn(u64, u32) -> Scenario,
+}
+
+fn find_generator(name: &str) -> Option<&'static Generator> {
+    GENERATORS.iter().find(|generator| generator.name == name)
+}
 
 /// Where a run's scenario comes from.
 enum Source {
     Fixed(Arc<Scenario>),
-    Drawn,
+    Drawn(&'static Generator),
 }
 
 impl Source {
     fn of(name: &str) -> Result<Self, String> {
-        if name == SWARM { Ok(Self::Drawn) } else { load(name).map(|scenario| Self::Fixed(Arc::new(scenario))) }
+        match find_generator(name) {
+            Some(generator) => Ok(Self::Drawn(generator)),
+            None => load(name).map(|scenario| Self::Fixed(Arc::new(scenario))),
+        }
     }
 
     fn scenario(&self, seed: u64, nodes: Option<u32>) -> Arc<Scenario> {
         match self {
-            Self::Drawn => Arc::new(swarm::draw(seed, nodes.unwrap_or(SWARM_HOSTS))),
+            Self::Drawn(generator) => Arc::new((generator.draw)(seed, nodes.unwrap_or(GENERATED_HOSTS))),
             Self::Fixed(scenario) => match nodes {
                 Some(hosts) if hosts != scenario.hosts => Arc::new(Scenario { hosts, ..scenario.as_ref().clone() }),
                 _ => Arc::clone(scenario),
@@ -87,14 +105,14 @@ impl RunOptions {
 pub fn list() -> Vec<(String, String)> {
     let about = |name: &str| parse(name, text(name).unwrap_or_default()).map_or_else(|e| e, |s| s.about);
     let fixed = names().map(|name| (name.to_owned(), about(name)));
-    fixed.chain([(SWARM.to_owned(), swarm::ABOUT.to_owned())]).collect()
+    fixed.chain(GENERATORS.iter().map(|it| (it.name.to_owned(), it.about.to_owned()))).collect()
 }
 
-/// The text of a built-in scenario. For `swarm`, it is the scenario that `seed` generates.
+/// The text of a built-in scenario. For `swarm` and `random-stacks`, it is the scenario that `seed` generates.
 #[must_use]
 pub fn show(name: &str, seed: u64, nodes: Option<u32>) -> Option<String> {
-    if name == SWARM {
-        return Some(swarm::draw(seed, nodes.unwrap_or(SWARM_HOSTS)).text());
+    if let Some(generator) = find_generator(name) {
+        return Some((generator.draw)(seed, nodes.unwrap_or(GENERATED_HOSTS)).text());
     }
     text(name).map(str::to_owned)
 }
@@ -108,7 +126,7 @@ pub fn load(name: &str) -> Result<Scenario, String> {
         return parse(name, text);
     }
     let text = read_text(name).map_err(|e| {
-        let known = names().chain([SWARM]).collect::<Vec<_>>().join(", ");
+        let known = names().chain(GENERATORS.iter().map(|it| it.name)).collect::<Vec<_>>().join(", ");
         format!("{name} is neither a built-in scenario ({known}) nor a file that can be read ({e})")
     })?;
     parse_file(name, &text)
@@ -435,7 +453,7 @@ mod tests {
 
     #[test]
     fn every_scenario_is_listed_with_description() {
-        assert_eq!(list().len(), names().count() + 1);
+        assert_eq!(list().len(), names().count() + GENERATORS.len());
         assert!(list().iter().all(|(name, about)| show(name, 1, None).is_some() && about.len() > 20));
     }
 

@@ -10,6 +10,7 @@ mod cluster_ports;
 pub(crate) mod draining_answers;
 pub(crate) mod expected;
 mod floating;
+pub(crate) mod forecasts;
 mod limits;
 pub(crate) mod node_view;
 mod p11_removed;
@@ -198,6 +199,7 @@ impl World {
         service_network::check(self);
         cluster_ports::check(self);
         floating::check(self);
+        forecasts::check(self);
         p16_visitors::check(self);
         let busy = self.checks.membership_since.is_some() || self.checks.state_since.is_some();
         let pause = if busy { BUSY_PAUSE } else { 500 * MS };

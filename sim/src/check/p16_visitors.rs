@@ -153,6 +153,11 @@ fn find_violation(world: &World) -> Option<(Subjects, String)> {
     })
 }
 
+/// True if each visit from the internet would reach a ready replica of a service.
+pub(super) fn is_visited(world: &World, service: &ServiceKey) -> bool {
+    world.net.internet.as_ref().is_some_and(|internet| explain_failed_visit(world, internet, service).is_none())
+}
+
 /// Says why a visit can fail. A resolver may ask any entry that answers, and a visitor may use any entry that it names.
 fn explain_failed_visit(world: &World, internet: &Internet, service: &ServiceKey) -> Option<String> {
     let is_reachable = |no: &HostNo| internet.is_online(*no) && world.hosts[*no as usize].answers(world.now);

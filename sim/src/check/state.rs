@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
 use serde::{Deserialize, Serialize};
 
+use crate::check::forecasts::PendingForecast;
 use crate::check::p6_epochs::state::Epochs;
 use crate::check::p16_visitors::PromisedLoss;
 use crate::scenario::{Scenario, Start};
@@ -45,6 +46,8 @@ pub(crate) struct Checks {
     pub(crate) epochs: Epochs,
     /// The pulled plug or cut uplink that the last step of the timeline has caused.
     pub(super) loss: Option<PromisedLoss>,
+    /// What `whatif` has said about the plug that the last step has pulled.
+    pub(super) forecast: Option<PendingForecast>,
     pub(super) quiet_from: Nanos,
     pub(super) calm_from: Nanos,
     /// When each lossy host was healed.
@@ -81,6 +84,7 @@ impl Checks {
             tracker: None,
             epochs: Epochs::default(),
             loss: None,
+            forecast: None,
             quiet_from,
             calm_from: start + 5 * SECOND,
             healed: BTreeMap::new(),

@@ -19,7 +19,7 @@ use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::check::p16_visitors;
+use crate::check::{forecasts, p16_visitors};
 use crate::scenario::{Action, Crash, Cut, DiskState, HostFault, ServiceLine, Start, Step, Target};
 use crate::trace::measure::seconds;
 use crate::world::World;
@@ -54,6 +54,7 @@ impl World {
             self.faults.script.push(Step { at: self.now, action: action.clone() });
         }
         p16_visitors::record_step(self, &action);
+        forecasts::record_step(self, &action);
         self.act(action, &mut rng);
     }
 

@@ -24,8 +24,9 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
         let is_deployed = load(&scenario).is_ok_and(|scenario| scenario.start == Start::Running);
         for outcome in run(&options)? {
             assert!(outcome.violations.is_empty(), "{scenario}: {:#?}", outcome.violations);
-            // In `squeeze`, only some replicas fit at first. In `swarm`, a rollout may wait for an operator.
-            let is_partial = matches!(scenario.as_str(), "squeeze" | "swarm");
+            // In `squeeze`, only some replicas fit at first. In `swarm`, a rollout may wait for an operator. In
+            // `random-stacks`, a service may fit nowhere.
+            let is_partial = matches!(scenario.as_str(), "squeeze" | "swarm" | "random-stacks");
             let deployed = is_deployed || is_partial || outcome.deploy_s.max.is_some();
             assert!(deployed, "{scenario}: nothing was ever deployed");
             assert!(!is_deployed || outcome.replicas > 0, "{scenario}: nothing was deployed before the beginning");
@@ -40,6 +41,20 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
                 assert_eq!(refused, Some(&2), "{:?}", outcome.faults);
             }
         }
+    }
+    Ok(())
+}
+
+/// A forecast is checked only in a settled cluster, so the search could otherwise pass without checking any.
+#[test]
+fn random_stacks_check_forecasts_of_each_outcome() -> Result<(), String> {
+    let scenario = "random-stacks".to_owned();
+    let outcomes = run(&RunOptions { scenario, nodes: None, seeds: 1..=12, jobs: 2, json: true })?;
+    for outcome in &outcomes {
+        assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
+    }
+    for word in ["forecast-back", "forecast-fewer", "forecast-down"] {
+        assert!(outcomes.iter().any(|outcome| outcome.faults.contains_key(word)), "no {word}");
     }
     Ok(())
 }

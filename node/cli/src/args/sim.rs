@@ -191,10 +191,10 @@ pub(crate) enum Sim {
     Show {
         /// The scenario's name
         scenario: String,
-        /// Generate the `swarm` scenario from this random seed
+        /// Generate `swarm` or `random-stacks` from this random seed
         #[arg(long, default_value_t = 1, value_name = "SEED")]
         seed: u64,
-        /// Limit the `swarm` scenario to this many nodes
+        /// Limit `swarm` or `random-stacks` to this many nodes
         #[arg(long, value_name = "N")]
         nodes: Option<u32>,
     },
