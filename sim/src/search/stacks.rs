@@ -8,7 +8,8 @@ use crate::scenario::{Scenario, parse};
 /// The name of the scenario.
 pub(crate) const NAME: &str = "random-stacks";
 /// The description in scenario listings.
-pub(crate) const ABOUT: &str = "every seed draws a Compose file and a few hosts; two plugs are pulled, and each outcome must be what `whatif` said";
+pub(crate) const ABOUT: &str =
+    "every seed draws a Compose file and a few hosts; each loss of a host must end as `whatif` said";
 
 const SERVICE_NAMES: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
 

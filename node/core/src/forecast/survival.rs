@@ -28,7 +28,7 @@ use crate::view::View;
 const DETECTION: u64 = 4;
 /// How many entries are supposed lost in turn. They all fail alike, so the rest would only lengthen a list of names.
 const MAX_CRITICAL_ENTRIES: usize = 3;
-/// How many hosts are supposed lost in turn because their replicas could preempt others. A guess: each costs a forecast.
+/// How many hosts are supposed lost in turn because their replicas could preempt others. A guess.
 const MAX_PREEMPTING_HOSTS: usize = 32;
 
 /// The predicted effect on one stack.
