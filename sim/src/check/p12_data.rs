@@ -208,7 +208,7 @@ pub(crate) fn record_homes(world: &mut World, no: HostNo) {
 }
 
 /// Checks that a healthy process with data stops only for an operator's order or a shutdown, because its data has
-/// another home, or because its host's disk has returned to a snapshot from before its claim.
+/// another home, because its host's disk has returned to a snapshot from before its claim, or for a higher priority.
 pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let host = &world.hosts[no as usize];
     let Some(process) =
@@ -230,7 +230,11 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let is_unknown = host.node.get().is_some_and(|node| node.view().allocation(host.id, alloc).is_none());
     let mut runs = world.truth.runs.get(&replica).into_iter().flatten();
     let predates_old_disk = runs.any(|run| run.alloc == alloc && Some(run.boot) <= host.boot_before_old_disk);
+    let lines = &world.scenario.services;
+    let line = lines.iter().find(|line| line.name == replica.service.service.as_str());
+    let may_be_preempted = line.is_some_and(|line| lines.iter().any(|other| other.priority > line.priority));
     let is_exempt = names.is_empty()
+        || may_be_preempted
         || (predates_old_disk && is_unknown)
         || was_elsewhere
         || is_shutting_down

@@ -17,6 +17,7 @@ use crate::world::host::Host;
 use crate::world::internet::Internet;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
+use crate::world::workload::Behaviour;
 
 const PROMISE: &str = "p16-visitors";
 
@@ -62,10 +63,13 @@ pub(crate) fn record_step(world: &mut World, action: &Action) {
     world.checks.loss = Some(PromisedLoss { at: world.now, hosts, safe, steady });
 }
 
-/// The services that should always have a ready replica.
+/// The services that should always have a ready replica. A one-shot ends, and a global service may suit no host.
 fn list_services(world: &World) -> Vec<ServiceKey> {
-    let wanted = expected::wanted(world).into_iter();
-    let lasting = wanted.filter(|(_, service)| matches!(service.mode, Mode::Replicated(1..) | Mode::Global));
+    let lasting = expected::wanted(world).into_iter().filter(|(key, service)| match service.mode {
+        _ if !Behaviour::of(&service.spec.workload).is_long_running() => false,
+        Mode::Global => world.hosts.iter().any(|host| is_served_on(world, host, key)),
+        mode => matches!(mode, Mode::Replicated(1..)),
+    });
     lasting.map(|(key, _)| key).collect()
 }
 
