@@ -98,9 +98,10 @@ fn explain_unarmed(view: &View, voters: &[NodeId], volume: &str) -> (String, Str
     }
 }
 
-/// True if a service should have a ready replica and has none.
+/// True if a service should have a ready replica and has none. A global service should once a host has claimed a slot.
 fn is_down(view: &View, key: &ServiceKey, mode: Mode) -> bool {
-    matches!(mode, Mode::Replicated(1..))
+    let is_claimed = || view.of_service(key).any(|(node, ..)| view.is_up(node));
+    (matches!(mode, Mode::Replicated(1..)) || (mode == Mode::Global && is_claimed()))
         && !has_ready(view, key)
         && !view.list_ended_slots(key).into_values().any(|has_succeeded| has_succeeded)
 }
