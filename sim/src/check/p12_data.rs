@@ -5,7 +5,9 @@ use dunlin_core::contract::Promotion;
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_core::{Node, query};
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{AllocId, CopyState, Fate, GroupId, MoveId, MovedData, OldData, PointKind, VolumeName};
+use dunlin_gossip::model::{
+    AllocId, CopyState, Fate, GroupId, MoveId, MovedData, OldData, PointKind, ReplicaKey, ServiceKey, VolumeName,
+};
 use dunlin_gossip::wire::{Kind, RecordId};
 
 use super::Broken;
@@ -230,11 +232,8 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
     let is_unknown = host.node.get().is_some_and(|node| node.view().allocation(host.id, alloc).is_none());
     let mut runs = world.truth.runs.get(&replica).into_iter().flatten();
     let predates_old_disk = runs.any(|run| run.alloc == alloc && Some(run.boot) <= host.boot_before_old_disk);
-    let lines = &world.scenario.services;
-    let line = lines.iter().find(|line| line.name == replica.service.service.as_str());
-    let may_be_preempted = line.is_some_and(|line| lines.iter().any(|other| other.priority > line.priority));
     let is_exempt = names.is_empty()
-        || may_be_preempted
+        || host.node.get().is_some_and(|node| may_be_preempted(node, &replica))
         || (predates_old_disk && is_unknown)
         || was_elsewhere
         || is_shutting_down
@@ -245,6 +244,14 @@ pub(crate) fn check_stop(world: &mut World, no: HostNo, alloc: AllocId) {
         let view = host.node.get().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
         report(world, no, "stop", &format!("stops {replica}, although its data stays there; it sees: {view}"));
     }
+}
+
+/// True if a node has a claim that is not ready, and that has a higher priority than a replica.
+fn may_be_preempted(node: &Node, replica: &ReplicaKey) -> bool {
+    let view = node.view();
+    let priority = |key: &ServiceKey| view.services().get(key).map(|current| current.service.spec.priority);
+    let mut claims = view.nodes().get(&view.me()).into_iter().flat_map(|known| known.allocations.values());
+    claims.any(|it| it.phase.is_live() && !it.ready && priority(&it.replica.service) > priority(&replica.service))
 }
 
 /// Records the copies that a home lacks and cannot ask for. It may start without them. Runs once a second.

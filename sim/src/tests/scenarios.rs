@@ -59,6 +59,41 @@ fn random_stacks_check_forecasts_of_each_outcome() -> Result<(), String> {
     Ok(())
 }
 
+/// `web` reaches host 1 first. The standby there then refuses the takeover, although `db` has the higher priority.
+const CROWDED_STANDBY: &str = r#"
+name: crowded-standby
+about: a replica without data takes the room that a takeover needs
+start: joined
+nodes: [{count: 1, cpu-milli: 2000}, {count: 1, cpu-milli: 1500, cordoned: true}, {count: 1, cpu-milli: 100}]
+compose:
+  text: |
+    services:
+      db: {image: x, volumes: ["db:/db"], deploy: {resources: {reservations: {cpus: "1"}}}, x-dunlin: {priority: 1}}
+      web: {image: x, deploy: {resources: {reservations: {cpus: "1"}}}}
+    volumes: {db: {}}
+timeline:
+  - {at: 3s, deploy: }
+  - {at: 10s, uncordon: [1]}
+  - {at: 15s, fail-over: [0]}
+  - {at: 60s, pull-plug: [0]}
+  - {at: 112s, restart: kept-disk}
+  - {at: 115s, protect: [0]}
+settle: 60s
+end: 180s
+faults-may-miss: true
+"#;
+
+#[test]
+fn forecast_knows_that_a_takeover_preempts_nothing() -> Result<(), String> {
+    let scenario = parse("crowded-standby", CROWDED_STANDBY)?;
+    let options = RunOptions { scenario: scenario.name.clone(), nodes: None, seeds: 1..=1, jobs: 1, json: true };
+    for outcome in run_scenario(scenario, &options)? {
+        assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
+        assert_eq!(outcome.faults.get("forecast-down"), Some(&1), "{:?}", outcome.faults);
+    }
+    Ok(())
+}
+
 #[test]
 fn large_deploy_is_ready_within_a_second_without_surplus_moves() -> Result<(), String> {
     let scenario = "mass-deploy".to_owned();

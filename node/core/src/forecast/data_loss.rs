@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::paths::Paths;
+use super::successors::place_lost;
 use crate::data::failover::conditions::{is_armed, is_being_restored};
 use crate::data::failover::visitors::lacks_live_entry;
 use crate::data::moves::obstacle::find_obstacle;
@@ -112,6 +113,7 @@ pub(super) fn predict_loss(
         changes.extend(list_uncopied(view, *node, DataAction::Lose));
     }
     let has_majority = |node: NodeId| paths.has_majority(view, voters, gone, node);
+    let mut at_takeover = None;
     for (id, group) in current_groups(view) {
         let is_armed = is_armed(view, *id, group) || planted(Bug::UnarmedCalledSafe);
         let is_last_copy = !view.is_up(group.home) && group.standby.is_some_and(|node| gone.contains(&node));
@@ -121,13 +123,24 @@ pub(super) fn predict_loss(
         let is_separated = group.standby.is_some_and(|node| !paths.are_connected(group.home, node));
         if gone.contains(&group.home) || is_last_copy {
             let mut change = judge_standby(view, group, gone);
-            if is_certain && change.action() == Some(DataAction::Promote) && take_over(after, group) {
-                change.action = DataAction::TakeOver.to_string();
+            if is_certain && change.action() == Some(DataAction::Promote) {
+                // A standby checks its room once the lease has expired. Replicas without data have moved by then.
+                let at_takeover = at_takeover.get_or_insert_with(|| place_lost(view, after, voters));
+                let later =
+                    || Some(format!("once other replicas have moved, {}", find_standby_obstacle(at_takeover, group)?));
+                if let Some(why) = find_standby_obstacle(after, group).or_else(later) {
+                    change.why = why;
+                } else {
+                    take_over(after, group);
+                    change.action = DataAction::TakeOver.to_string();
+                }
             }
             changes.push(change);
         } else if is_armed && !has_majority(group.home) {
             let change = judge_standby(view, group, gone);
-            if is_certain && is_separated && change.action() == Some(DataAction::Promote) && take_over(after, group) {
+            let may_take_over = is_certain && is_separated && change.action() == Some(DataAction::Promote);
+            if may_take_over && find_standby_obstacle(after, group).is_none() {
+                take_over(after, group);
                 stop_on_home(view, after, group);
                 changes.push(DataChange { action: DataAction::TakeOver.to_string(), ..change });
             } else {
@@ -187,15 +200,19 @@ fn is_cache_of_group(view: &View, home: NodeId, name: &VolumeName) -> bool {
         && view.data_set(home, [name].into_iter()).members.keys().any(|tied| view.group_of(tied).is_some())
 }
 
-/// Makes the standby of a group its home, if the services could run there.
-fn take_over(after: &mut View, group: &DataGroup) -> bool {
+/// Why the standby of a group could not run its services. It then refuses the takeover, and preempts nothing.
+fn find_standby_obstacle(view: &View, group: &DataGroup) -> Option<String> {
+    find_obstacle(view, &view.data_set(group.home, group.members.keys()), group.standby?)
+}
+
+/// Makes the standby of a group its home.
+fn take_over(after: &mut View, group: &DataGroup) {
     let set = after.data_set(group.home, group.members.keys());
-    let Some(to) = group.standby.filter(|node| find_obstacle(after, &set, *node).is_none()) else { return false };
+    let Some(to) = group.standby else { return };
     for volume in set.members.keys() {
         let home = after.volumes().get(volume).map(|home| Home { node: to, ..home.clone() });
         after.set_home(volume, home);
     }
-    true
 }
 
 /// Judges whether the standby of a group could replace its home.

@@ -12,6 +12,7 @@ mod paths;
 mod plan;
 pub(crate) mod ports;
 mod reach;
+mod successors;
 mod survival;
 mod together;
 mod uplinks;

@@ -9,19 +9,20 @@ use core::net::SocketAddr;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, PublishScope, Service, ServiceKey, ServiceName, ServiceSpec, StackName, is_public,
+    Allocation, PublishScope, Service, ServiceKey, ServiceName, ServiceSpec, StackName, is_public,
 };
 use dunlin_placement::ports::is_floating_only;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Move;
+use super::successors::add_successors;
 use super::visitors::{Clients, PublicUrls, Visitors};
 use crate::http::routes;
 use crate::network::open_ports::{OpenPorts, ServicePort};
-use crate::text::{listed, node_name, replica_text};
+use crate::text::{listed, node_name};
 use crate::view::View;
-use crate::view::headers::{header_of, live_headers};
+use crate::view::headers::live_headers;
 
 /// A URL that would stop answering.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -260,22 +261,6 @@ fn judge_addresses(
         Some((at, new.on_host(*node).contains(&at)))
     });
     on_hosts.collect()
-}
-
-/// Gives each moved replica with ports an allocation on its new node.
-fn add_successors(view: &View, after: &mut View, moves: &[Move]) {
-    let nodes: BTreeMap<String, NodeId> = live_headers(after).map(|(node, _)| (node_name(after, node), node)).collect();
-    let targets: BTreeMap<&str, NodeId> =
-        moves.iter().filter_map(|change| Some((change.replica.as_str(), *nodes.get(&change.to)?))).collect();
-    for (key, current) in view.services().iter().filter(|(_, current)| !current.service.spec.ports.is_empty()) {
-        for (_, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
-            let Some(to) = targets.get(replica_text(view, &alloc.replica).as_str()).copied() else { continue };
-            let has_ingress = header_of(after, to).is_some_and(|header| header.ingress.is_some());
-            let routed = current.service.spec.each_cluster_port().filter(|_| has_ingress).map(|(port, ..)| port);
-            let successor = Allocation { routed: routed.collect(), ..alloc.clone() };
-            after.set_allocation(to, AllocId::of(&alloc.replica, alloc.epoch, to), Some(Arc::new(successor)));
-        }
-    }
 }
 
 /// The services that have a ready replica in `view` and none in `after`.

@@ -10,8 +10,7 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot,
-    StackName,
+    AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, RevisionId, ServiceKey, ServiceSpec, Slot, StackName,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_placement::ConstraintSet;
@@ -20,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::data_loss::{DataChange, list_cut_off, move_protected, predict_loss};
 use super::paths::Paths;
+use super::successors::end_preempted;
 use super::survival::{self, Effects, Survival};
 use super::uplinks::{join_sides, select_sites};
 use super::urls::{self, AddressMove, UrlChange};
@@ -293,15 +293,6 @@ fn end_without_majority(after: &mut View, voters: &[NodeId]) {
     }
     let leased = after.services().iter().filter(|(_, current)| current.service.spec.prefer == Prefer::Majority);
     let all = leased.flat_map(|(key, _)| after.of_service(key));
-    let ended: Vec<(NodeId, AllocId)> = all.map(|(node, id, _)| (node, id)).collect();
-    for (node, id) in ended {
-        after.set_allocation(node, id, None);
-    }
-}
-
-/// Removes the allocations of the preempted replicas.
-fn end_preempted(after: &mut View, preempted: &[ReplicaKey]) {
-    let all = preempted.iter().flat_map(|replica| after.of_replica(replica));
     let ended: Vec<(NodeId, AllocId)> = all.map(|(node, id, _)| (node, id)).collect();
     for (node, id) in ended {
         after.set_allocation(node, id, None);

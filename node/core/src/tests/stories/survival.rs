@@ -170,13 +170,14 @@ fn replica_that_finds_no_free_port_waits_and_is_no_risk_beside_another() {
     assert_eq!(cluster.placed("web").len(), 1);
 }
 
-/// `db` is the more particular, so it would win the standby's room if both were placed at the same time.
+/// `db` has the higher priority, so it would win the standby's room if both were placed at the same time.
 #[test]
 fn replica_without_data_takes_the_room_of_the_standby_before_the_takeover() {
     let mut cluster = with_engines(3);
     let mut db = mounting(&["data"], &[]);
     db.spec.reservation.cpu_milli = 600;
     db.spec.firm_cpu = true;
+    db.spec.priority = 1;
     order(&mut cluster, 1, OrderEdit::Cordon);
     order(&mut cluster, 2, OrderEdit::Cordon);
     let filler = constrained(sized(200, 0), ConstraintOp::Equal, "n1");
@@ -188,4 +189,5 @@ fn replica_without_data_takes_the_room_of_the_standby_before_the_takeover() {
 
     let supposed = lose_with_voters(&view, |name| name == home);
     assert_eq!(list_actions(&supposed), ["wait shop/db.1", "move shop/web.1"]);
+    assert!(list_risks(&supposed)[0].starts_with("n1 could not take data over: once other replicas have moved"));
 }
