@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::query::ask::{DataAction, Supposed, list_critical_nodes};
+use dunlin_core::query::ask::{DataAction, ReplicaAction, Supposed, list_critical_nodes};
 use dunlin_gossip::model::{Service, ServiceKey, StackName, VolumeName};
 
 use super::p13_failover::{SURVIVAL_TIME, forecast_loss};
 use super::subjects::Subjects;
-use super::{expected, p1_convergence, p3_host_faults, p3_progress, p5_one_claim, p16_visitors};
+use super::{expected, p1_convergence, p3_dependencies, p3_host_faults, p3_progress, p5_one_claim, p16_visitors};
 use crate::scenario::{Action, DataOrder, Order, Target};
 use crate::world::World;
 use crate::world::net::HostNo;
@@ -50,6 +50,9 @@ pub(crate) fn record_step(world: &mut World, action: &Action) {
         return;
     }
     let Some(supposed) = forecast_loss(world, &[host]) else { return };
+    if may_release_dependents(world, &supposed) {
+        return;
+    }
 
     let mut services = BTreeMap::new();
     for (key, service) in expected::wanted(world).into_iter().filter(|(_, service)| is_steady(service)) {
@@ -78,6 +81,13 @@ fn is_predictable(world: &World) -> bool {
         && p3_host_faults::check(world).is_ok()
         && p3_progress::check(world).is_ok()
         && p5_one_claim::check(world).is_ok()
+}
+
+/// True if the loss lets a waiting replica start while some service waits for a dependency. `whatif` does not predict
+/// the starts that follow, and calls such an application down anyway.
+fn may_release_dependents(world: &World, supposed: &Supposed) -> bool {
+    supposed.changes.iter().any(|change| change.action() == Some(ReplicaAction::Start))
+        && expected::wanted(world).iter().any(|(key, service)| p3_dependencies::waits(world, key, service))
 }
 
 /// True if a service's processes neither end nor fail by themselves.

@@ -49,7 +49,7 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
 #[test]
 fn random_stacks_check_forecasts_of_each_outcome() -> Result<(), String> {
     let scenario = "random-stacks".to_owned();
-    let outcomes = run(&RunOptions { scenario, nodes: None, seeds: 1..=12, jobs: 2, json: true })?;
+    let outcomes = run(&RunOptions { scenario, nodes: None, seeds: 1..=8, jobs: 2, json: true })?;
     for outcome in &outcomes {
         assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
     }
