@@ -3,6 +3,7 @@
 //! An obstacle that may go away (a larger node joins, a node gets a label or an engine) is only a warning. The replicas
 //! then wait and show the reason.
 
+pub mod cluster_size;
 pub mod contradictions;
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -64,6 +64,11 @@ impl State {
         self.of_kind(kind).map(|(id, _)| id).chain(staged).collect()
     }
 
+    /// The registers that have a staged record.
+    pub fn pending_ids(&self) -> impl Iterator<Item = &RecordId> {
+        self.staged.keys()
+    }
+
     /// Stages a record of this node's actual state. `None` deletes.
     pub fn stage_actual(&mut self, wall: Wall, id: RecordId, payload: Option<&[u8]>) -> Record {
         debug_assert_eq!(id.writer(), Some(self.me.node), "a node writes its own actual state only");

@@ -22,6 +22,7 @@ use dunlin_core::query::ask;
 use dunlin_core::requests::access::{check_deploy, check_found, check_kept_uploads};
 use dunlin_core::requests::copies::check_found_homes;
 use dunlin_core::requests::move_in;
+use dunlin_core::validate::cluster_size;
 use dunlin_core::view::View;
 use dunlin_core::{Node, images};
 use dunlin_drivers::paths;
@@ -32,7 +33,7 @@ use tokio::time::sleep;
 
 use super::caller::Caller;
 use super::context::{Context, write_timeout};
-use super::forecast::{self, Forecaster};
+use super::forecast::Forecaster;
 use super::lookup::deployable_stack;
 use super::router::{ApiCall, Router};
 use super::{definitions, digests, originals, secrets, unnamed};
@@ -440,14 +441,14 @@ async fn decide(
     // Folders and the plan depend on the replica counts. The core reads the counts again when it writes, because a
     // scale request may come in between.
     options.keep_counts(&mut services, |name| Some(cluster.in_force.get(name)?.mode));
-    forecast::check_size(stack, services.iter().map(|(name, service)| (name, service.mode)))?;
     // A port at a floating address ties its service to no host, which matters for the place of its data.
     let name = stack.clone();
-    let resolve = move |node: &Node| {
+    let resolve = move |node: &Node| -> Result<_, Rejection> {
+        cluster_size::check_stack(node.view(), &name, &services)?;
         cluster_ports::resolve(node.view(), &name, &mut services);
-        services
+        Ok(services)
     };
-    let services = context.handle.read(resolve).await?;
+    let services = context.handle.read(resolve).await??;
     let changed = unnamed::select_changed(&cluster, &services);
     let own = originals::identify_own(by, &paths, &options.declared_files).await;
     let mut deploy = Deploy::new(stack.clone(), services, paths, options, &cluster);

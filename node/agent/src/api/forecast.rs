@@ -5,40 +5,15 @@
 use std::sync::Arc;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{AgentRejection, Rejection, StackRejection};
+use dunlin_core::contract::{AgentRejection, Rejection};
 use dunlin_core::view::View;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::limits::MAX_REPLICAS;
-use dunlin_gossip::model::{Mode, ServiceKey, ServiceName, StackName};
 use tokio::sync::Semaphore;
 
 use crate::run::call::LoopHandle;
 
 /// Limits the processors and the memory of one queue. With two, a long forecast does not hold up all others.
 const MAX_CONCURRENT: usize = 2;
-
-/// The most replicas that a plan or a deploy may name: those of two services of the largest size.
-const MAX_STACK_REPLICAS: u64 = 20_000;
-
-/// Refuses a stack with too many replicas, because a forecast cannot be cancelled.
-pub(super) fn check_size<'a>(
-    stack: &StackName,
-    services: impl IntoIterator<Item = (&'a ServiceName, Mode)>,
-) -> Result<(), StackRejection> {
-    let counts: Vec<_> = services.into_iter().map(|(name, mode)| (mode.count().unwrap_or(0), name)).collect();
-    let total: u64 = counts.iter().map(|(count, _)| u64::from(*count)).sum();
-    match counts.into_iter().max() {
-        // The core refuses a single service that is too large, with its own limit.
-        Some((count, largest)) if total > MAX_STACK_REPLICAS && count <= MAX_REPLICAS => {
-            Err(StackRejection::Contradiction {
-                key: ServiceKey { stack: stack.clone(), service: largest.clone() },
-                what: format!("its stack would have {total} replicas, and may have {MAX_STACK_REPLICAS}"),
-                remedy: "use fewer replicas, or split the stack",
-            })
-        }
-        Some(_) | None => Ok(()),
-    }
-}
 
 /// A queue of forecasts.
 #[derive(Clone, Debug)]
@@ -86,15 +61,6 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-
-    #[test]
-    fn stack_is_refused_for_the_sum_of_its_replicas() {
-        let key = ServiceKey::parse("shop/web").unwrap();
-        let check =
-            |counts: &[u32]| check_size(&key.stack, counts.iter().map(|n| (&key.service, Mode::Replicated(*n))));
-        assert!(check(&[10_000, 10_000]).is_ok());
-        assert!(check(&[10_000, 10_000, 1]).is_err());
-    }
 
     #[tokio::test]
     async fn forecast_runs_on_another_thread() {

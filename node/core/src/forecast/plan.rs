@@ -66,6 +66,7 @@ pub fn plan(
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
 ) -> Result<Planned, Rejection> {
+    validate::cluster_size::check_stack(view, stack, services)?;
     let mut services = services.clone();
     cluster_ports::resolve(view, stack, &mut services);
     let services = &services;

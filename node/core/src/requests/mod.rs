@@ -265,6 +265,7 @@ impl Node {
         }
         one_off::refuse_during_repair(&self.view, &batch)?;
         asked.warnings.extend(rollback::admit_changes(self.snapshot(), &mut batch, wall)?);
+        validate::cluster_size::check_batch(self.snapshot(), &batch)?;
         let revisions = self.revisions_of(&batch);
         history::record(self.snapshot(), &revisions, asked.externals.as_deref(), &mut batch);
         let batch = ends::delete_obsolete(&self.view, batch);

@@ -337,6 +337,7 @@ impl View {
 
     fn apply_service(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let Some(key) = service_key(&id.key) else { return Change::Unreadable };
+        let before = self.count_service(&key);
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
@@ -347,6 +348,7 @@ impl View {
                 self.registers.remove(&key);
             }
         }
+        self.update_replica_count(&key, before);
         self.settle_service(&key)
     }
 

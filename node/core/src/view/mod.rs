@@ -36,6 +36,7 @@ pub(crate) mod processors;
 mod public;
 mod public_zone;
 pub(crate) mod refusal;
+mod replica_count;
 mod rollout;
 mod settle;
 mod sites;
@@ -75,6 +76,7 @@ pub use node::{KnownNode, NodeView, held, offered};
 pub(crate) use orders::{Ownership, merged_orders};
 pub(crate) use refusal::ActiveRefusals;
 pub use refusal::RefusalView;
+pub(crate) use replica_count::ReplicaCount;
 pub(crate) use rollout::merged_rollout;
 pub use sites::{Site, Sites};
 pub(crate) use sizes::merge_sizings;
@@ -103,6 +105,7 @@ pub struct View {
     /// Services that only some of a stack's concurrent manifests name. Each is in force once its record arrives.
     added: BTreeMap<StackName, BTreeMap<ServiceName, Hlc>>,
     registers: BTreeMap<ServiceKey, Register>,
+    replica_count: ReplicaCount,
     deleted: BTreeMap<RecordId, settle::Deletion>,
     settled: BTreeMap<StackName, settle::StackState>,
     waves: wave::Waves,
@@ -177,6 +180,7 @@ impl View {
             stacks: BTreeMap::new(),
             added: BTreeMap::new(),
             registers: BTreeMap::new(),
+            replica_count: ReplicaCount::default(),
             deleted: BTreeMap::new(),
             settled: BTreeMap::new(),
             waves: wave::Waves::default(),

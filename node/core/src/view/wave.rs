@@ -53,18 +53,19 @@ impl View {
 
     pub(super) fn apply_staged(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let Some(key) = service_key(&id.key) else { return Change::Unreadable };
-        let stack = key.stack.clone();
+        let before = self.count_service(&key);
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
                 poison::panic_if_poisoned_for_tests(&service, "read");
-                self.waves.staged.insert(key, decode_register(record, service));
+                self.waves.staged.insert(key.clone(), decode_register(record, service));
             }
             None => {
                 self.waves.staged.remove(&key);
             }
         }
-        if self.takes_part_in_wave(&stack) { self.settle(&stack) } else { Change::Nothing }
+        self.update_replica_count(&key, before);
+        if self.takes_part_in_wave(&key.stack) { self.settle(&key.stack) } else { Change::Nothing }
     }
 
     /// True if this node is in a stack's first wave, or still runs the services of a wave that has ended.

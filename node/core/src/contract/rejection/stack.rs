@@ -79,6 +79,12 @@ rejections! {
             Full { stack: StackName, count: usize } =>
                 error("stack {stack} has {count} services already") remedy("remove some that have finished"),
         }
+        /// The cluster would have too many replicas.
+        "too-many-replicas" (BadRequest) {
+            ClusterFull { key: ServiceKey, count: u64, total: u64, limit: u64, remedy: &'static str } =>
+                error("the cluster would have {total} replicas and may have {limit}; {key} counts as {count}")
+                remedy("{remedy}"),
+        }
         /// The path of the project directory is too long.
         "path-too-long" (BadRequest) {
             ProjectPathTooLong { limit: usize } =>

@@ -49,6 +49,7 @@ mod reason_codes;
 mod rebalancing;
 mod removal;
 mod replacing;
+mod replica_limit;
 mod restarts;
 mod rollback_policy;
 mod rollbacks;
