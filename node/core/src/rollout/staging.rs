@@ -47,7 +47,7 @@ impl RolloutEditor<'_> {
             .map(|(name, service)| (RecordId::staged(&key(name)), Some(codec::encode(service))))
             .collect();
         let dropped = self.cluster.view.staged(stack).filter(|staged| !services.contains_key(&staged.service));
-        batch.extend(dropped.map(|staged| (RecordId::staged(staged), None)));
+        batch.extend(dropped.map(RecordId::staged).filter(|id| self.knows_wave_of(stack, id)).map(|id| (id, None)));
         let nodes = self.first_nodes(stack, services, manifest.deployed, first, &candidates);
         let wave = Wave {
             deployed: manifest.deployed,
@@ -105,13 +105,28 @@ impl RolloutEditor<'_> {
         let held = self.cluster.gossip.state().upcoming(&RecordId::wave(stack));
         for record in held.iter().filter(|record| record.payload().is_some()) {
             staged.extend(record.read_as::<Wave>().iter().flat_map(|wave| staged_registers(stack, wave)));
+        }
+        staged.retain(|id| self.knows_wave_of(stack, id));
+        if held.iter().any(|record| record.payload().is_some()) {
             staged.insert(RecordId::wave(stack));
         }
         staged.into_iter().map(|id| (id, None)).collect()
     }
 
+    /// False if a staged service has arrived before the record of its wave. That wave would survive this node's write,
+    /// and wait forever for a service that the write has deleted.
+    fn knows_wave_of(self, stack: &StackName, staged: &RecordId) -> bool {
+        let state = self.cluster.gossip.state();
+        let waves = state.upcoming(&RecordId::wave(stack));
+        state
+            .upcoming(staged)
+            .iter()
+            .filter(|record| record.payload().is_some())
+            .all(|record| record.hlc() < state.settled_below() || waves.iter().any(|wave| has_seen_batch(wave, record)))
+    }
+
     /// The batch that puts a staged deploy in force for all nodes, and the deploy's author. None if a newer deploy is
-    /// on its way to disk, or a staged service is missing.
+    /// on its way, or a staged service is missing.
     pub(super) fn activate(self, stack: &StackName, wave: &Wave, wall: Wall) -> Option<(Requester, Batch)> {
         self.cluster.upcoming_wave(stack).filter(|upcoming| upcoming.deployed == wave.deployed)?;
         let state = self.cluster.gossip.state();
@@ -120,7 +135,11 @@ impl RolloutEditor<'_> {
         let mut targets = BTreeMap::new();
         for service in wave.services.keys() {
             let key = ServiceKey { stack: stack.clone(), service: service.clone() };
-            let staged = state.value(&RecordId::staged(&key)).and_then(Record::payload)?;
+            let id = RecordId::staged(&key);
+            if !self.knows_wave_of(stack, &id) {
+                return None;
+            }
+            let staged = state.value(&id).and_then(Record::payload)?;
             targets.insert(service.clone(), self.target(&key, staged));
             batch.push((RecordId::service(&key), Some(staged.to_vec())));
         }
@@ -203,6 +222,12 @@ impl RolloutEditor<'_> {
         batch.push((register, Some(codec::encode(&manifest))));
         Some((Requester::new(last.requester()), batch))
     }
+}
+
+/// True if a record of a wave's register was written in one batch with `staged`, or has replaced the one that was.
+fn has_seen_batch(wave: &Record, staged: &Record) -> bool {
+    let mut seen = wave.context().into_iter().flat_map(|context| &context.seen);
+    seen.any(|(author, stamp)| staged.author() == Some(*author) && *stamp >= staged.hlc().0)
 }
 
 /// The registers of the services that a wave has staged.

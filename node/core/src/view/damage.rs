@@ -4,6 +4,7 @@
 
 use alloc::borrow::Cow;
 
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::wire::{Kind, Record, RecordId};
 
@@ -38,9 +39,9 @@ impl View {
         named.contains_key(&service).then_some(stack)
     }
 
-    /// Forgets the damage of a register once it holds the same record again, or a later one.
+    /// Forgets the damage of a register once it holds the same record again, or one that replaces it.
     pub(super) fn note_repair(&mut self, id: &RecordId, held: &[Record]) {
-        if self.damaged.get(id).is_some_and(|stamp| held.iter().any(|record| record.hlc() >= *stamp)) {
+        if self.damaged.get(id).is_some_and(|stamp| held.iter().any(|record| repairs(record, *stamp))) {
             self.damaged.remove(id);
         }
     }
@@ -58,4 +59,15 @@ impl View {
         sound.rollouts.retain(|service, _| is_sound(service, RecordId::rollout));
         Cow::Owned(sound)
     }
+}
+
+/// True if a record makes up for the damaged one with this stamp. A value wins over a concurrent deletion, so a later
+/// tombstone counts only if its author had seen the damaged record.
+fn repairs(record: &Record, damaged: Hlc) -> bool {
+    if record.payload().is_some() {
+        return record.hlc() >= damaged;
+    }
+    record.context().is_some_and(|context| {
+        damaged.hour() < context.below || context.seen.iter().any(|(_, stamp)| *stamp == damaged.0)
+    })
 }

@@ -39,6 +39,7 @@ mod notify;
 mod one_offs;
 mod orders;
 mod originals;
+mod partial_batches;
 mod peers;
 mod placement;
 mod ports;

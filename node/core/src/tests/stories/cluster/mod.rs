@@ -108,6 +108,8 @@ pub(crate) struct Host {
     pub(crate) announcements: usize,
     /// Hashes of the records that the next boot keeps out of its view.
     pub(crate) skip: BTreeSet<u64>,
+    /// The registers with an unreadable record on the disk, each with the stamp of that record.
+    damaged: BTreeMap<RecordId, Hlc>,
     /// The result of each notification that the host sends.
     pub(crate) delivery_result: Result<(), DeliveryError>,
 }
@@ -268,6 +270,7 @@ impl Cluster {
                 map: None,
                 announcements: 0,
                 skip: BTreeSet::new(),
+                damaged: BTreeMap::new(),
                 delivery_result: Ok(()),
             });
             prepare(n, &mut cluster.hosts[n]);
@@ -309,7 +312,7 @@ impl Cluster {
             crashed: std::mem::take(&mut host.crashed),
             horizon: None,
             skip: host.skip.clone(),
-            damaged: Default::default(),
+            damaged: host.damaged.clone(),
             at_hand: CurrentRecord::default(),
         };
         let mut out = Outputs::default();
@@ -355,6 +358,22 @@ impl Cluster {
     pub(crate) fn forget_claims(&mut self, n: usize) {
         let is_claim = |bytes: &[u8]| Record::read(bytes).expect("own bytes").id().kind == Kind::ALLOCATION;
         self.hosts[n].disk.retain(|_, bytes| !is_claim(bytes));
+    }
+
+    /// Adds the records of some registers to another host's disk, as if only they had arrived before its next boot.
+    pub(crate) fn copy_records(&mut self, from: usize, to: usize, is_selected: impl Fn(&RecordId) -> bool) {
+        let mut copied = self.hosts[from].disk.clone();
+        copied.retain(|_, bytes| is_selected(Record::read(bytes).expect("own bytes").id()));
+        self.hosts[to].disk.extend(copied);
+    }
+
+    /// Makes the value of a register unreadable on the host's disk. A tombstone beside it stays.
+    pub(crate) fn damage_value(&mut self, n: usize, id: &RecordId) {
+        let host = &mut self.hosts[n];
+        let mut records = host.disk.values().map(|bytes| Record::read(bytes).expect("own bytes"));
+        let value = records.find(|record| record.id() == id && record.payload().is_some()).expect("a value");
+        host.disk.remove(&value.slot());
+        host.damaged.insert(id.clone(), value.hlc());
     }
 
     /// Kills the agent and its workloads.
@@ -682,7 +701,14 @@ impl Cluster {
                 };
                 DriverEvent::Guarded { alloc, attempt, outcome }
             }
-            DriverCommand::Extend { .. } | DriverCommand::Resume { .. } => return,
+            DriverCommand::Extend { alloc, until, .. } => {
+                // A guard never shortens its deadline.
+                if let Some(spec) = host.running.get_mut(&alloc) {
+                    spec.lease = spec.lease.max(Some(until));
+                }
+                return;
+            }
+            DriverCommand::Resume { .. } => return,
             DriverCommand::WatchPorts { alloc, .. }
                 if host.facts.as_ref().is_some_and(|it| !it.server_ports.is_empty()) =>
             {
