@@ -9,6 +9,7 @@ use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::RecordId;
 
 use super::host_faults::MOVE_AFTER;
+use super::job::JobTimer;
 use super::restart::Verdict;
 use super::state::{Next, Trigger, next};
 use super::stop_state::Cause;
@@ -56,7 +57,9 @@ impl OwnAllocations {
             own.record.detail = AllocationEvent::Fenced.to_string();
         }
         let is_blameless = is_guard_kill || matches!(own.stop.cause(), Some(Cause::Address | Cause::Fenced));
-        if is_blameless && !call.view.has_one_try(&own.record.replica.service) {
+        // A job's timeout expires only once, so another run would have none.
+        let is_last_run = own.job_timer == JobTimer::Expired || call.view.has_one_try(&own.record.replica.service);
+        if is_blameless && !is_last_run {
             self.restart_at_once(call, id);
         } else {
             self.follow_restart_policy(call, id, end.exit, end.at);

@@ -31,7 +31,7 @@ const _: () = assert!(ms(FAULT_PATIENCE) > ms(LEASE));
 pub(super) struct Duty {
     /// The data whose users need the lease.
     pub(super) members: MovedData,
-    /// Since when those users get guards.
+    /// Since when all those users get guards.
     guards_since: Option<Instant>,
     /// True if another node may take over, so that the users must stop with the lease.
     pub(super) is_binding: bool,
@@ -60,7 +60,12 @@ impl Duty {
         let bound = tick.record.filter(|record| binds(view, tick.situation.voters, record));
         let wanted = self.choose_arming(tick, standby, bound);
         let all = bound.map(|record| &record.members).into_iter().chain(wanted.as_ref().map(|(_, members)| members));
+        let count_before = self.members.len();
         self.members.extend(all.flatten().map(|(name, since)| (name.clone(), *since)));
+        // The users of new data may have a later deadline from another lease, so `arm` waits for a renewal again.
+        if self.members.len() > count_before && self.is_guarding() {
+            self.guards_since = Some(tick.situation.now);
+        }
 
         // A home that knows of a takeover no longer competes for the lease. `Guards::update` kills its containers.
         let names: Vec<VolumeName> = self.members.keys().cloned().collect();

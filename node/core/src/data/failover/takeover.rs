@@ -15,8 +15,9 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::invariant::Violation;
-use dunlin_gossip::model::{Arming, Home, Succession, Workload};
+use dunlin_gossip::model::{Arming, Home, MoveState, Succession, Workload};
 use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::wire::RecordId;
 
 use super::conditions::{MAX_TAKEOVERS, Unarmed, check_takeover, is_in_force};
 use super::visitors::lacks_live_entry;
@@ -271,7 +272,9 @@ impl Watch {
             return Err(format!("its copy may lack {} s of writes", loss.as_secs()));
         }
 
-        let held = copy.roots.clone();
+        // Data that has joined the copy since the last arming may still have users without a guard.
+        let mut held = copy.roots.clone();
+        held.retain(|name, _| record.members.contains_key(name));
         let promotion = Promotion { volume, to: cluster.me, group: tick.id, held, without: [].into() };
         let (order, warnings) = order_promotion(cluster, &promotion, tick.wall).map_err(|why| why.to_string())?;
         // No operator is there to accept a warning.
@@ -305,6 +308,17 @@ fn list_workloads(cluster: Snapshot<'_>, record: &Succession) -> Vec<Workload> {
     let services = cluster.view.data_set(record.home, record.members.keys()).services;
     let current = services.iter().filter_map(|service| cluster.view.services().get(service));
     current.map(|it| it.service.spec.workload.clone()).collect()
+}
+
+/// True while the old home of a takeover may lack the new homes. Only the record keeps it from using its data then.
+///
+/// Records arrive in any order. But once the hour of a record has settled, every member has that record.
+pub(super) fn bars_old_home(cluster: Snapshot<'_>, record: &Succession) -> bool {
+    let state = cluster.gossip.state();
+    record.replaced.keys().any(|name| {
+        let is_promoting = cluster.view.moves_of(name).values().any(|order| order.state == MoveState::Wanted);
+        is_promoting || state.siblings(&RecordId::volume(name)).iter().any(|home| home.hlc() >= state.settled_below())
+    })
 }
 
 /// The writes that confirm this node's homes against those of a move. The old home may have written these just before

@@ -94,13 +94,18 @@ impl FedCluster {
     /// Answers the home's commands for a while. Each stream reports once a second.
     pub(super) fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
-            let mut reports = self.take_commands();
-            reports.extend(self.advance_streams());
-            for report in reports {
-                self.cluster.enqueue(0, Duration::ZERO, Input::Copy(Box::new(report)));
-            }
-            self.cluster.run(Duration::from_secs(1));
+            self.run_for(Duration::from_secs(1));
         }
+    }
+
+    /// Answers the home's commands, has each stream report once, and lets some time pass.
+    pub(super) fn run_for(&mut self, time: Duration) {
+        let mut reports = self.take_commands();
+        reports.extend(self.advance_streams());
+        for report in reports {
+            self.cluster.enqueue(0, Duration::ZERO, Input::Copy(Box::new(report)));
+        }
+        self.cluster.run(time);
     }
 
     fn take_commands(&mut self) -> Vec<CopyReport> {

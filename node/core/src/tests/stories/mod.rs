@@ -18,6 +18,7 @@ mod deploys;
 mod dns;
 mod entries;
 mod exposure;
+mod failover_races;
 mod failures;
 mod fed_cluster;
 mod fetches;
