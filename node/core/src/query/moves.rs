@@ -128,11 +128,14 @@ fn judge(view: &View, order: &MoveOrder) -> (MoveProgress, Option<NodeId>) {
 pub fn move_progress(node: &Node, id: MoveId) -> Option<MoveProgress> {
     let run = node.mover.run(id)?;
     let error = run.error.clone().unwrap_or_default();
+    let job = node.view().moves().get(&id).and_then(|order| node.view().find_awaited_job(order));
+    let of_job = job.map(|job| format!("the job {job} still uses the data"));
+    let waiting = |otherwise: &str| MoveProgress::new(MoveStatus::Waiting, of_job.as_deref().unwrap_or(otherwise));
     Some(match run.phase {
-        Phase::Waiting(_) if run.error.is_none() => MoveProgress::new(MoveStatus::Waiting, "other moves go first"),
+        Phase::Waiting(_) if run.error.is_none() => waiting("other moves go first"),
         Phase::Waiting(_) => MoveProgress::new(MoveStatus::Waiting, error),
         Phase::Copying => MoveProgress::new(MoveStatus::Copying, ""),
-        Phase::CaughtUp => MoveProgress::new(MoveStatus::Waiting, "a job that uses the data still runs"),
+        Phase::CaughtUp => waiting("a container or the failover of the data is not ready for it"),
         Phase::Stopping(_) => MoveProgress::new(MoveStatus::Stopping, ""),
         Phase::Sealing(_) | Phase::Sealed => MoveProgress::new(MoveStatus::Finishing, ""),
         Phase::Writing { is_handover: true, .. } => MoveProgress::new(MoveStatus::Finishing, ""),

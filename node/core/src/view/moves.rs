@@ -183,6 +183,26 @@ impl View {
         }
     }
 
+    /// A job that runs with the data of a move at its source. The move stops no service before that job has ended.
+    pub(crate) fn find_awaited_job(&self, order: &MoveOrder) -> Option<ServiceKey> {
+        if order.state != MoveState::Wanted || self.stage_of(order) != Stage::AtSource {
+            return None;
+        }
+        self.data_set(order.from, order.members.keys()).services.into_iter().find(|key| {
+            self.services.get(key).is_some_and(|current| current.service.mode.job().is_some())
+                && self.of_service(key).any(|(node, _, alloc)| node == order.from && alloc.holds_resources())
+        })
+    }
+
+    /// True if a move does not begin to copy yet. That would end the cuts for the standby, for as long as a job runs.
+    /// The move of a drain begins all the same, because the services may have to stop at its deadline.
+    pub(crate) fn is_move_deferred(&self, order: &MoveOrder) -> bool {
+        order.kind == MoveKind::Move
+            && !self.is_drained(order.from)
+            && order.members.keys().any(|name| self.group_of(name).is_some())
+            && self.find_awaited_job(order).is_some()
+    }
+
     /// The data on a node that has to move with these volumes.
     pub(crate) fn data_set<'a>(&self, node: NodeId, seeds: impl Iterator<Item = &'a VolumeName>) -> DataSet {
         let here: Vec<_> = self.volumes_on(node).filter(|(name, home)| !self.is_memory_home(name, home)).collect();

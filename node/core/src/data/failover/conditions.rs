@@ -168,10 +168,10 @@ pub(crate) fn find_standby(
         let has_enough = view.count_candidates() >= MIN_VOTERS;
         return Err(if has_enough { Unarmed::NewNodes } else { Unarmed::TooFewVoters });
     }
-    // The standby goes on getting cuts while the data moves there, or a restore fetches its point.
+    // The standby goes on getting cuts while the data moves there, a restore fetches its point, or a job goes first.
     let feeds_standby = |order: &MoveOrder| {
         let moves_there = order.kind == MoveKind::Move && group.standby == Some(order.to);
-        (moves_there || is_restore(order)) && view.stage_of(order) == Stage::AtSource
+        (moves_there || is_restore(order) || view.is_move_deferred(order)) && view.stage_of(order) == Stage::AtSource
     };
     let orders = group.members.keys().flat_map(|name| view.moves_of(name).into_values());
     let mut orders = orders.filter(|order| !feeds_standby(order));

@@ -313,7 +313,7 @@ impl Step<'_> {
         }
     }
 
-    /// Starts a transfer, unless other moves are sending too much, or the same data.
+    /// Starts a transfer, unless a job goes first, or other moves are sending too much or the same data.
     fn start(&mut self) -> Result<(), MoveFailure> {
         let sending = || self.mover.runs.values().filter(|run| run.is_sending());
         if self.order.worker() == self.order.from && sending().count() >= MAX_SENDING {
@@ -321,6 +321,9 @@ impl Step<'_> {
         }
         let set = self.checked_set()?;
         self.check_standby(&set)?;
+        if self.cluster.view.is_move_deferred(self.order) {
+            return Ok(());
+        }
         if !sending().any(|other| other.set.members.keys().any(|name| set.members.contains_key(name))) {
             self.run.set = set;
             self.begin_transfer(Phase::Copying);

@@ -1,10 +1,10 @@
 //! The remedies that several reports about second copies share.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{ProtectionLevel, VolumeName};
+use dunlin_gossip::model::{MovedData, ProtectionLevel, VolumeName};
 
 use crate::text::quoted;
 use crate::view::View;
@@ -28,4 +28,16 @@ pub(crate) fn advise_against_failover(view: &View, volume: &str) -> String {
     let names = [volume].into_iter().chain(others.map(|name| name.0.as_str()));
     let commands: Vec<String> = names.map(|name| format!("dunlin volume protect standby {}", quoted(name))).collect();
     commands.join(" && ")
+}
+
+/// Why data that is being moved gets no cuts. A job can hold the move up for hours, so that text has the remedy.
+pub(super) fn explain_move(view: &View, members: &MovedData) -> String {
+    let order = members.keys().find_map(|name| Some((name, view.moves_of(name).into_values().next()?)));
+    match order.and_then(|(name, order)| Some((name, view.find_awaited_job(order)?))) {
+        Some((name, job)) => {
+            let name = quoted(&name.0);
+            format!("its move waits for the job {job}; `dunlin volume move {name} --cancel` ends the move")
+        }
+        None => "a move of the data goes first".to_string(),
+    }
 }

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Duration, Instant, Wall, millis};
 
+use super::advice::explain_move;
 use super::plan::Plan;
 use super::readiness::Preparations;
 use super::scope::{Scope, ask_for_consent, can_keep_copies, list_named};
@@ -553,7 +554,7 @@ impl Feed {
         let is_recent = lag < MAX_LAG || planted(Bug::LagUnnoticed);
         let trouble = match tick.cluster.view.is_up(standby) {
             false => Some(format!("{} is down", tick.name(standby))),
-            true if tick.is_moving() => Some("a move of the data goes first".to_string()),
+            true if tick.is_moving() => Some(explain_move(tick.cluster.view, &tick.plan.members)),
             true => self.error.clone(),
         };
         let since = match before {

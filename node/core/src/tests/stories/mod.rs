@@ -35,6 +35,7 @@ mod lost_host;
 mod migrations;
 mod move_in;
 mod moves;
+mod moves_behind_jobs;
 mod network;
 mod notify;
 mod one_offs;
