@@ -1,68 +1,72 @@
-//! Limits the replicas of a whole cluster. Each node tracks every replica, also one that fits nowhere, so the limits of
-//! a service and of a stack do not bound its work.
+//! Limits the replicas, ports and routes of a whole cluster. Each node works on all of them, also on a replica that
+//! fits nowhere, so the limits of a service and of a stack do not bound its work.
 //!
-//! Only requests are refused, and only those that add replicas. Records from other nodes are always merged.
+//! Only requests are refused, and only those that add something. Records from other nodes are always merged.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::StackRejection;
 use crate::snapshot::{Batch, Snapshot};
-use crate::view::{ReplicaCount, View, service_key};
+use crate::view::{Footprint, View, service_key};
 
-/// The replicas that every cluster may have: those of two services of the largest size.
+/// The replicas that every cluster may have: those of two services of the largest size. It may have as many ports.
 const MIN_CLUSTER_REPLICAS: u64 = 20_000;
 /// The replicas that a large cluster may have for each node. Nodes that are down count, so an outage refuses nothing.
 const REPLICAS_PER_NODE: u64 = 250;
+/// The most routes of a cluster. A deploy compares routes in pairs, so more nodes do not raise this.
+const MAX_CLUSTER_ROUTES: u64 = 5_000;
 
-/// The counts of the services that a request changes.
-#[derive(Default)]
-struct Growth {
-    before: ReplicaCount,
-    after: ReplicaCount,
-    /// The service that grows most: by how many replicas, and to how many.
-    largest: Option<(u64, u64, ServiceKey)>,
+/// The effect of a request on one service.
+struct Resize {
+    key: ServiceKey,
+    before: Footprint,
+    after: Footprint,
 }
 
-impl Growth {
-    fn add(&mut self, view: &View, key: &ServiceKey, before: ReplicaCount, after: ReplicaCount) {
-        self.before = self.before.plus(before);
-        self.after = self.after.plus(after);
+/// A limit that a request would exceed.
+struct Excess {
+    /// The service that grows most, and its new count.
+    key: ServiceKey,
+    count: u64,
+    total: u64,
+}
 
-        let nodes = count_nodes(view);
-        let added = after.on(nodes).saturating_sub(before.on(nodes));
-        if added > self.largest.as_ref().map_or(0, |(most, ..)| *most) {
-            self.largest = Some((added, after.on(nodes), key.clone()));
-        }
+/// Finds a growth beyond a limit. `present` is the footprint of the cluster before the request.
+fn find_excess(present: Footprint, resizes: &[Resize], limit: u64, count: impl Fn(Footprint) -> u64) -> Option<Excess> {
+    let total = count(resizes.iter().fold(present, |sum, resize| sum.plus(resize.after).minus(resize.before)));
+    if total <= limit.max(count(present)) {
+        return None;
     }
+    let largest = resizes.iter().max_by_key(|resize| count(resize.after).saturating_sub(count(resize.before)))?;
+    Some(Excess { key: largest.key.clone(), count: count(largest.after), total })
+}
 
-    /// Refuses a growth beyond the limit. `present` is the count of the cluster before the request.
-    fn check(
-        self,
-        view: &View,
-        present: ReplicaCount,
-        find_service: impl FnOnce(&ServiceKey) -> Option<Service>,
-    ) -> Result<(), StackRejection> {
-        let nodes = count_nodes(view);
-        let limit = MIN_CLUSTER_REPLICAS.max(REPLICAS_PER_NODE * nodes);
-        let total = present.minus(self.before).plus(self.after).on(nodes);
-        match self.largest {
-            Some((_, count, key)) if total > limit && total > present.on(nodes) => {
-                let remedy = advise(find_service(&key).as_ref());
-                Err(StackRejection::ClusterFull { key, count, total, limit, remedy })
-            }
-            Some(_) | None => Ok(()),
-        }
+fn check_limits(
+    view: &View,
+    present: Footprint,
+    resizes: &[Resize],
+    find_service: impl FnOnce(&ServiceKey) -> Option<Service>,
+) -> Result<(), StackRejection> {
+    let nodes = view.nodes().len() as u64;
+    let limit = MIN_CLUSTER_REPLICAS.max(REPLICAS_PER_NODE * nodes);
+    if let Some(Excess { key, count, total }) = find_excess(present, resizes, limit, |it| it.count_replicas(nodes)) {
+        let remedy = advise(find_service(&key).as_ref());
+        return Err(StackRejection::TooManyClusterReplicas { key, count, total, limit, remedy });
     }
+    if let Some(Excess { key, count, total }) = find_excess(present, resizes, limit, |it| it.ports) {
+        return Err(StackRejection::TooManyClusterPorts { key, count, total, limit });
+    }
+    if let Some(Excess { key, count, total }) = find_excess(present, resizes, MAX_CLUSTER_ROUTES, |it| it.routes) {
+        return Err(StackRejection::TooManyClusterRoutes { key, count, total, limit: MAX_CLUSTER_ROUTES });
+    }
+    Ok(())
 }
 
-fn count_nodes(view: &View) -> u64 {
-    view.nodes().len() as u64
-}
-
-/// The remedy for a service that would take the cluster beyond its limit.
+/// The remedy for a service that would give the cluster too many replicas.
 fn advise(service: Option<&Service>) -> &'static str {
     match service.map(|service| (service.mode, service.spec.autoscale)) {
         Some((Mode::Cron(_), _)) => "use fewer replicas, a shorter 'history', or 'overlap: forbid'",
@@ -75,6 +79,11 @@ fn decode(payload: &[u8]) -> Option<Service> {
     codec::decode_known(payload).ok().map(|(service, _)| service)
 }
 
+/// The footprint of a record's payload. A deletion has none.
+fn measure(payload: Option<&[u8]>) -> Footprint {
+    payload.and_then(decode).as_ref().map(Footprint::of).unwrap_or_default()
+}
+
 fn is_service(id: &RecordId) -> bool {
     matches!(id.kind, Kind::SERVICE | Kind::STAGED)
 }
@@ -82,7 +91,7 @@ fn is_service(id: &RecordId) -> bool {
 /// Checks the services that would replace those of a stack, before any work is done for each of their replicas.
 ///
 /// # Errors
-/// They add replicas, and the cluster would have too many.
+/// They add replicas, ports or routes, and the cluster would have too many.
 pub fn check_stack(
     view: &View,
     stack: &StackName,
@@ -92,12 +101,12 @@ pub fn check_stack(
     keys.extend(view.staged(stack).cloned());
     keys.extend(services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() }));
 
-    let mut growth = Growth::default();
-    for key in &keys {
-        let after = services.get(&key.service).map(ReplicaCount::of).unwrap_or_default();
-        growth.add(view, key, view.count_service(key), after);
+    let mut resizes = Vec::new();
+    for key in keys {
+        let after = services.get(&key.service).map(Footprint::of).unwrap_or_default();
+        resizes.push(Resize { before: view.footprint_of(&key), after, key });
     }
-    growth.check(view, view.replica_count(), |key| services.get(&key.service).cloned())
+    check_limits(view, view.footprint(), &resizes, |key| services.get(&key.service).cloned())
 }
 
 /// Checks the batch of a request. The work depends only on the batch and on the writes that still wait for the disk.
@@ -112,31 +121,28 @@ pub(crate) fn check_batch(cluster: Snapshot<'_>, batch: &Batch) -> Result<(), St
     let view = cluster.view;
     let state = cluster.gossip.state();
     let pending: BTreeSet<&RecordId> = state.pending_ids().filter(|id| is_service(id)).collect();
-    let count_payload = |payload: Option<&[u8]>| payload.and_then(decode).as_ref().map(ReplicaCount::of);
-    let count_before = |id: &RecordId, in_view: ReplicaCount| {
+    let measure_before = |id: &RecordId, in_view: Footprint| {
         if !pending.contains(id) {
             return in_view;
         }
-        state.upcoming_value(id).and_then(|record| count_payload(record.payload())).unwrap_or_default()
+        state.upcoming_value(id).map(|record| measure(record.payload())).unwrap_or_default()
     };
-    let count_after = |id: &RecordId, before: ReplicaCount| {
-        written.get(id).map_or(before, |payload| count_payload(*payload).unwrap_or_default())
-    };
+    let measure_after = |id: &RecordId, before: Footprint| written.get(id).map_or(before, |payload| measure(*payload));
 
     let keys: BTreeSet<ServiceKey> = written.keys().chain(&pending).filter_map(|id| service_key(&id.key)).collect();
-    let mut present = view.replica_count();
-    let mut growth = Growth::default();
-    for key in &keys {
-        let service_id = RecordId::service(key);
-        let staged_id = RecordId::staged(key);
-        let service = count_before(&service_id, view.count_written(key));
-        let staged = count_before(&staged_id, view.count_staged(key));
+    let mut present = view.footprint();
+    let mut resizes = Vec::new();
+    for key in keys {
+        let service_id = RecordId::service(&key);
+        let staged_id = RecordId::staged(&key);
+        let service = measure_before(&service_id, view.written_footprint(&key));
+        let staged = measure_before(&staged_id, view.staged_footprint(&key));
         let before = service.max_each(staged);
-        let after = count_after(&service_id, service).max_each(count_after(&staged_id, staged));
-        present = present.minus(view.count_service(key)).plus(before);
-        growth.add(view, key, before, after);
+        let after = measure_after(&service_id, service).max_each(measure_after(&staged_id, staged));
+        present = present.plus(before).minus(view.footprint_of(&key));
+        resizes.push(Resize { key, before, after });
     }
-    growth.check(view, present, |key| {
+    check_limits(view, present, &resizes, |key| {
         [RecordId::service(key), RecordId::staged(key)].iter().find_map(|id| decode((*written.get(id)?)?))
     })
 }

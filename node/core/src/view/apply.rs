@@ -17,7 +17,7 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{ActualKind, Class, DesiredKind, FactKind, Kind, Record, RecordId, codec};
 use dunlin_placement::{self as placement, AntiAffinities};
 
-use super::{InForce, Register, View};
+use super::{Footprint, InForce, Register, View};
 use crate::poison;
 use crate::view::merged;
 
@@ -337,7 +337,7 @@ impl View {
 
     fn apply_service(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let Some(key) = service_key(&id.key) else { return Change::Unreadable };
-        let before = self.count_service(&key);
+        let before = self.footprint_of(&key);
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
@@ -348,7 +348,7 @@ impl View {
                 self.registers.remove(&key);
             }
         }
-        self.update_replica_count(&key, before);
+        self.update_footprint(&key, before);
         self.settle_service(&key)
     }
 
@@ -537,7 +537,8 @@ impl View {
 /// Builds the view's register from a service's record.
 pub(super) fn decode_register(record: &Record, service: Service) -> Register {
     let revision = revision(record, &service);
-    Register { hlc: record.hlc(), value: Arc::new(service), revision, record: record.hash() }
+    let footprint = Footprint::of(&service);
+    Register { hlc: record.hlc(), value: Arc::new(service), revision, record: record.hash(), footprint }
 }
 
 /// Decodes the manifests among a stack's records, in canonical order. None if one is unreadable.

@@ -14,6 +14,7 @@ pub(crate) mod ends;
 mod epochs;
 mod faults;
 mod first_hosts;
+mod footprint;
 pub(crate) mod groups;
 pub(crate) mod headers;
 mod http;
@@ -36,7 +37,6 @@ pub(crate) mod processors;
 mod public;
 mod public_zone;
 pub(crate) mod refusal;
-mod replica_count;
 mod rollout;
 mod settle;
 mod sites;
@@ -67,6 +67,7 @@ use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
 use dunlin_placement::{Candidate, WorkloadMix, rank};
 pub use epochs::next_epoch;
+pub(crate) use footprint::Footprint;
 pub use http::HttpRecords;
 pub(crate) use http::merge_orders;
 pub use in_force::InForce;
@@ -76,7 +77,6 @@ pub use node::{KnownNode, NodeView, held, offered};
 pub(crate) use orders::{Ownership, merged_orders};
 pub(crate) use refusal::ActiveRefusals;
 pub use refusal::RefusalView;
-pub(crate) use replica_count::ReplicaCount;
 pub(crate) use rollout::merged_rollout;
 pub use sites::{Site, Sites};
 pub(crate) use sizes::merge_sizings;
@@ -93,6 +93,7 @@ struct Register {
     value: Arc<Service>,
     revision: RevisionId,
     record: u64,
+    footprint: Footprint,
 }
 
 /// Everything that a node knows about the cluster, decoded from records.
@@ -105,7 +106,7 @@ pub struct View {
     /// Services that only some of a stack's concurrent manifests name. Each is in force once its record arrives.
     added: BTreeMap<StackName, BTreeMap<ServiceName, Hlc>>,
     registers: BTreeMap<ServiceKey, Register>,
-    replica_count: ReplicaCount,
+    footprint: Footprint,
     deleted: BTreeMap<RecordId, settle::Deletion>,
     settled: BTreeMap<StackName, settle::StackState>,
     waves: wave::Waves,
@@ -180,7 +181,7 @@ impl View {
             stacks: BTreeMap::new(),
             added: BTreeMap::new(),
             registers: BTreeMap::new(),
-            replica_count: ReplicaCount::default(),
+            footprint: Footprint::default(),
             deleted: BTreeMap::new(),
             settled: BTreeMap::new(),
             waves: wave::Waves::default(),

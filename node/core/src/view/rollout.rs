@@ -380,7 +380,10 @@ mod tests {
             Arc::new(Service { mode: Mode::Global, spec: ServiceSpec::bare(Workload::program(program)) })
         };
         let mut view = View::empty(node(1));
-        view.registers.insert(key.clone(), Register { hlc: at, value: of("new"), revision: new, record: 0 });
+        view.registers.insert(
+            key.clone(),
+            Register { hlc: at, value: of("new"), revision: new, record: 0, footprint: Default::default() },
+        );
         let manifest = StackManifest { deployed: at, services: [(name, at)].into(), ..StackManifest::default() };
         view.stacks.insert(stack, (at, manifest));
         let on_failure = FailureAction::Rollback;

@@ -183,7 +183,13 @@ mod tests {
         let hlc = Hlc(1);
         let stack = web.stack.clone();
         let current = view.services[&web].clone();
-        let register = crate::view::Register { hlc, value: current.service, revision: current.revision, record: 0 };
+        let register = crate::view::Register {
+            hlc,
+            value: current.service,
+            revision: current.revision,
+            record: 0,
+            footprint: Default::default(),
+        };
         let key = |name| ServiceKey { stack: stack.clone(), service: ServiceName::new(name).expect("a name") };
         let services = ["a", "b", "c"].map(|name| (key(name).service, hlc)).into();
         view.stacks.insert(stack.clone(), (hlc, StackManifest { deployed: hlc, services, ..StackManifest::default() }));

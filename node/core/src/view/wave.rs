@@ -53,7 +53,7 @@ impl View {
 
     pub(super) fn apply_staged(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let Some(key) = service_key(&id.key) else { return Change::Unreadable };
-        let before = self.count_service(&key);
+        let before = self.footprint_of(&key);
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
@@ -64,7 +64,7 @@ impl View {
                 self.waves.staged.remove(&key);
             }
         }
-        self.update_replica_count(&key, before);
+        self.update_footprint(&key, before);
         if self.takes_part_in_wave(&key.stack) { self.settle(&key.stack) } else { Change::Nothing }
     }
 
@@ -206,7 +206,7 @@ fn of<'a>(
 ) -> Vec<(ServiceKey, InForce)> {
     let current = |service: &ServiceName| {
         let key = ServiceKey { stack: stack.clone(), service: service.clone() };
-        let Register { hlc, value, revision, record } = registers.get(&key)?;
+        let Register { hlc, value, revision, record, .. } = registers.get(&key)?;
         let current = InForce { service: Arc::clone(value), revision: *revision, hlc: *hlc, record: *record };
         Some((key, current))
     };

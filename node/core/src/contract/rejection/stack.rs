@@ -81,9 +81,21 @@ rejections! {
         }
         /// The cluster would have too many replicas.
         "too-many-replicas" (BadRequest) {
-            ClusterFull { key: ServiceKey, count: u64, total: u64, limit: u64, remedy: &'static str } =>
+            TooManyClusterReplicas { key: ServiceKey, count: u64, total: u64, limit: u64, remedy: &'static str } =>
                 error("the cluster would have {total} replicas and may have {limit}; {key} counts as {count}")
                 remedy("{remedy}"),
+        }
+        /// The services of the cluster would have too many ports.
+        "too-many-ports" (BadRequest) {
+            TooManyClusterPorts { key: ServiceKey, count: u64, total: u64, limit: u64 } =>
+                error("the cluster would have {total} ports and may have {limit}; {key} has {count}")
+                remedy("publish fewer, or use network_mode: host for a wide range"),
+        }
+        /// The cluster would have too many HTTP routes.
+        "too-many-routes" (BadRequest) {
+            TooManyClusterRoutes { key: ServiceKey, count: u64, total: u64, limit: u64 } =>
+                error("the cluster would have {total} routes and may have {limit}; {key} has {count}")
+                remedy("use fewer names and paths, or remove other services"),
         }
         /// The path of the project directory is too long.
         "path-too-long" (BadRequest) {

@@ -1,7 +1,7 @@
-//! A cluster has one limit for all its replicas. Only requests that add some are refused.
+//! A cluster has limits for all its replicas, ports and routes. Only requests that add some are refused.
 
 use dunlin_gossip::model::{
-    Autoscale, Cron, Job, Metric, MissedPolicy, Overlap, Service, ServiceKey, StackName, WaveSize, Waves,
+    Autoscale, Cron, Job, Metric, MissedPolicy, Overlap, PortSpec, Service, ServiceKey, StackName, WaveSize, Waves,
 };
 
 use super::backups::{node, send};
@@ -9,7 +9,7 @@ use super::*;
 use crate::contract::Power;
 use crate::jobs::cron::parse;
 use crate::query::ask;
-use crate::view::ReplicaCount;
+use crate::view::Footprint;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,7 +48,7 @@ fn scale(service: &str, replicas: u32) -> Request {
 }
 
 fn count(cluster: &Cluster, n: usize) -> u64 {
-    node(cluster, n).view().replica_count().on(cluster.hosts.len() as u64)
+    node(cluster, n).view().footprint().count_replicas(cluster.hosts.len() as u64)
 }
 
 /// A cluster of two whose services count as 19,998 replicas.
@@ -139,10 +139,10 @@ fn service_in_a_first_wave_counts_once_with_its_larger_version() {
 
 #[test]
 fn each_kind_of_service_counts_at_its_largest() {
-    let count = |mode| ReplicaCount::of(&Service { mode, ..service(1) }).on(7);
+    let count = |mode| Footprint::of(&Service { mode, ..service(1) }).count_replicas(7);
     assert_eq!(count(Mode::Replicated(0)), 1);
     assert_eq!(count(Mode::Global), 7);
-    assert_eq!(ReplicaCount::of(&autoscaled(50)).on(7), 50);
+    assert_eq!(Footprint::of(&autoscaled(50)).count_replicas(7), 50);
 
     let single = Cron::of(parse("@hourly").expect("a calendar"), Job::default());
     let wide = Cron { job: Job { completions: 10, ..Job::default() }, history: 5, ..single };
@@ -151,4 +151,29 @@ fn each_kind_of_service_counts_at_its_largest() {
     assert_eq!(count(Mode::Cron(Cron { missed: MissedPolicy::Skip, deadline, ..single })), 64);
     assert_eq!(count(Mode::Cron(wide)), 640);
     assert_eq!(count(Mode::Cron(Cron { overlap: Overlap::Forbid, ..wide })), 50);
+}
+
+#[test]
+fn deploy_beyond_the_ports_of_a_cluster_is_refused() {
+    let mut wide = service(0);
+    let port = wide.spec.ports.remove(0);
+    wide.spec.ports.extend((0..1_000).map(|n| PortSpec { name: format!("p{n}"), ..port.clone() }));
+    assert_eq!(deploy_copies(&wide, 21), "too-many-ports");
+}
+
+#[test]
+fn deploy_beyond_the_routes_of_a_cluster_is_refused() {
+    let mut site = service(0);
+    site.spec.http = (0..200).map(|n| format!(r#"{{"host": "h{n}.example.com"}}"#)).collect();
+    assert_eq!(deploy_copies(&site, 26), "too-many-routes");
+}
+
+/// Deploys many copies of a service, and returns the code of the refusal.
+fn deploy_copies(service: &Service, copies: usize) -> &'static str {
+    let names: Vec<String> = (0..copies).map(|n| format!("s{n}")).collect();
+    let services: Vec<(&str, Service)> = names.iter().map(|name| (name.as_str(), service.clone())).collect();
+    match Cluster::new(1).deploy(0, &services) {
+        Reply::Rejected(rejection) => rejection.code(),
+        other => panic!("{other:?}"),
+    }
 }
