@@ -432,7 +432,9 @@ impl Failover {
             let standby = match &self.departure {
                 Some(departure) => departure.find_standby(view, id).map(Ok),
                 None if self.own_notice.is_some() || self.leaving_peers.should_disarm(situation, id) => None,
-                None if mover.is_replacing(view, id) => Some(Err(Unarmed::Moving)),
+                None if mover.is_replacing(view, id) || mover.is_bypassing_standby(view, id) => {
+                    Some(Err(Unarmed::Moving))
+                }
                 None => standbys.get(&id).cloned().map(|standby| require_cut(protector, id, record, standby?)),
             };
             let mut duty = self.duties.remove(&id).unwrap_or_default();

@@ -20,7 +20,8 @@ use alloc::vec::Vec;
 use arrivals::Arrivals;
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
-    AllocId, GroupId, MoveId, MoveOrder, MoveState, MovedData, ReplicaKey, ServiceKey, ServiceSpec, VolumeName,
+    AllocId, GroupId, MoveId, MoveKind, MoveOrder, MoveState, MovedData, ReplicaKey, ServiceKey, ServiceSpec,
+    VolumeName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
@@ -236,6 +237,17 @@ impl Mover {
             matches!(run.phase, Phase::Sealed | Phase::Writing { is_handover: true, .. })
                 && view.moves().get(id).is_some_and(is_restore)
                 && run.sent.keys().any(|name| view.group_of(name).is_some_and(|(own, _)| own == group))
+        })
+    }
+
+    /// True while a move copies the data of a group to another node than its standby, which gets no cuts meanwhile.
+    pub(crate) fn is_bypassing_standby(&self, view: &View, group: GroupId) -> bool {
+        let Some(record) = view.data_groups().get(&group) else { return false };
+        let sending = self.runs.iter().filter(|(_, run)| run.is_sending());
+        sending.filter_map(|(id, _)| view.moves().get(id)).any(|order| {
+            order.kind == MoveKind::Move
+                && record.standby != Some(order.to)
+                && order.members.keys().any(|name| record.members.contains_key(name))
         })
     }
 

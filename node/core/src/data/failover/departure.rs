@@ -238,7 +238,8 @@ impl LeavingGroup {
             Phase::Moving(_) if is_restoring => Phase::Done,
             Phase::Moving(until) => {
                 let Some(order) = order.filter(|order| order.worker() == cluster.me) else { return Phase::Done };
-                let has_target = view.is_up(self.standby) && !self.is_standby_leaving;
+                // An earlier move to another node cannot end while the group stays armed.
+                let has_target = order.to == self.standby && view.is_up(self.standby) && !self.is_standby_leaving;
                 if now < until && has_target && order.state == MoveState::Wanted {
                     return self.phase;
                 }

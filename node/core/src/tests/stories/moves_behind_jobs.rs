@@ -52,7 +52,7 @@ fn data_keeps_its_copy_and_failover_while_its_move_waits_for_a_job() {
     let alloc = running.find(|spec| spec.replica.service == key("import")).expect("it runs").alloc;
     fed.cluster.exit(0, alloc, Exit::Code(0));
     fed.until("the move has begun", 5, is_sending);
-    fed.until("it is disarmed", 20, |fed| !fed.is_armed());
+    fed.until("it is disarmed", 4, |fed| !fed.is_armed());
 }
 
 #[test]
@@ -69,4 +69,14 @@ fn problem_names_the_job_that_has_begun_during_a_move_and_how_to_cancel() {
     let problem = problems.iter().find(|row| row.reason == "standby-behind").expect("the copy is behind");
     let cause = "its move waits for the job shop/import; `dunlin volume move data --cancel` ends the move";
     assert!(problem.text.ends_with(cause), "{}", problem.text);
+}
+
+#[test]
+fn shutdown_does_not_wait_for_a_move_to_another_node_than_the_standby() {
+    let mut fed = start_armed();
+    start_job(&mut fed);
+    order_move(&mut fed);
+    fed.cluster.enqueue(0, Duration::ZERO, Input::Stopping { is_shutdown: true });
+    fed.run(1);
+    fed.until("it may stop", 15, |fed| node(&fed.cluster, 0).is_ready_to_stop());
 }
