@@ -17,6 +17,9 @@ use crate::view::{Footprint, View, service_key};
 const MIN_CLUSTER_REPLICAS: u64 = 20_000;
 /// The replicas that a large cluster may have for each node. Nodes that are down count, so an outage refuses nothing.
 const REPLICAS_PER_NODE: u64 = 250;
+/// A request that adds at most this many replicas may exceed the limit by a tenth. So a full cluster can still run a
+/// one-off job, and start or roll back a service.
+const SMALL_GROWTH: u64 = 100;
 /// The most routes of a cluster. A deploy compares routes in pairs, so more nodes do not raise this.
 const MAX_CLUSTER_ROUTES: u64 = 5_000;
 
@@ -27,46 +30,73 @@ struct Resize {
     after: Footprint,
 }
 
-/// A limit that a request would exceed.
-struct Excess {
-    /// The service that grows most, and its new count.
-    key: ServiceKey,
-    count: u64,
-    total: u64,
+/// The sum of one measure over all services, before and after a request.
+struct Totals {
+    before: u64,
+    after: u64,
 }
 
-/// Finds a growth beyond a limit. `present` is the footprint of the cluster before the request.
-fn find_excess(present: Footprint, resizes: &[Resize], limit: u64, count: impl Fn(Footprint) -> u64) -> Option<Excess> {
-    let total = count(resizes.iter().fold(present, |sum, resize| sum.plus(resize.after).minus(resize.before)));
-    if total <= limit.max(count(present)) {
-        return None;
+impl Totals {
+    fn exceeds(&self, limit: u64) -> bool {
+        self.after > limit.max(self.before)
     }
-    let largest = resizes.iter().max_by_key(|resize| count(resize.after).saturating_sub(count(resize.before)))?;
-    Some(Excess { key: largest.key.clone(), count: count(largest.after), total })
 }
 
+/// The service with the greatest measure after a request, and that measure. Only a refusal pays for this search.
+fn find_largest(view: &View, resizes: &[Resize], measure: impl Fn(Footprint) -> u64) -> Option<(ServiceKey, u64)> {
+    let mut all: BTreeMap<&ServiceKey, Footprint> =
+        view.deployed_specs().map(|(key, _)| (key, view.footprint_of(key))).collect();
+    all.extend(resizes.iter().map(|resize| (&resize.key, resize.after)));
+    let largest = all.into_iter().max_by_key(|(_, footprint)| measure(*footprint));
+    largest.map(|(key, footprint)| (key.clone(), measure(footprint)))
+}
+
+/// Refuses a growth beyond a limit. `present` is the footprint of the cluster before the request, and `find_written`
+/// returns a service that the request writes.
 fn check_limits(
     view: &View,
     present: Footprint,
     resizes: &[Resize],
-    find_service: impl FnOnce(&ServiceKey) -> Option<Service>,
+    find_written: impl FnOnce(&ServiceKey) -> Option<Service>,
 ) -> Result<(), StackRejection> {
+    let future = resizes.iter().fold(present, |sum, resize| sum.plus(resize.after).minus(resize.before));
     let nodes = view.nodes().len() as u64;
     let limit = MIN_CLUSTER_REPLICAS.max(REPLICAS_PER_NODE * nodes);
-    if let Some(Excess { key, count, total }) = find_excess(present, resizes, limit, |it| it.count_replicas(nodes)) {
-        let remedy = advise(find_service(&key).as_ref());
-        return Err(StackRejection::TooManyClusterReplicas { key, count, total, limit, remedy });
+
+    // A node that joins is never refused, so the global services must fit into the replicas that it adds to the limit.
+    let globals = Totals { before: present.global_services, after: future.global_services };
+    if globals.exceeds(REPLICAS_PER_NODE) {
+        return Err(StackRejection::TooManyGlobalServices { total: globals.after, limit: REPLICAS_PER_NODE });
     }
-    if let Some(Excess { key, count, total }) = find_excess(present, resizes, limit, |it| it.ports) {
-        return Err(StackRejection::TooManyClusterPorts { key, count, total, limit });
+
+    let replicas = Totals { before: present.count_replicas(nodes), after: future.count_replicas(nodes) };
+    let reserve = if replicas.after <= replicas.before + SMALL_GROWTH { limit / 10 } else { 0 };
+    if replicas.exceeds(limit + reserve)
+        && let Some((key, count)) = find_largest(view, resizes, |it| it.count_replicas(nodes))
+    {
+        let written = find_written(&key);
+        let remedy = advise(written.as_ref().or_else(|| view.services().get(&key).map(|it| &*it.service)));
+        return Err(StackRejection::TooManyClusterReplicas { key, count, total: replicas.after, limit, remedy });
     }
-    if let Some(Excess { key, count, total }) = find_excess(present, resizes, MAX_CLUSTER_ROUTES, |it| it.routes) {
+
+    let ports = Totals { before: present.ports, after: future.ports };
+    if ports.exceeds(limit)
+        && let Some((key, count)) = find_largest(view, resizes, |it| it.ports)
+    {
+        return Err(StackRejection::TooManyClusterPorts { key, count, total: ports.after, limit });
+    }
+
+    let routes = Totals { before: present.routes, after: future.routes };
+    if routes.exceeds(MAX_CLUSTER_ROUTES)
+        && let Some((key, count)) = find_largest(view, resizes, |it| it.routes)
+    {
+        let total = routes.after;
         return Err(StackRejection::TooManyClusterRoutes { key, count, total, limit: MAX_CLUSTER_ROUTES });
     }
     Ok(())
 }
 
-/// The remedy for a service that would give the cluster too many replicas.
+/// The remedy for too many replicas, if this is the largest service.
 fn advise(service: Option<&Service>) -> &'static str {
     match service.map(|service| (service.mode, service.spec.autoscale)) {
         Some((Mode::Cron(_), _)) => "use fewer replicas, a shorter 'history', or 'overlap: forbid'",
@@ -80,7 +110,7 @@ fn decode(payload: &[u8]) -> Option<Service> {
 }
 
 /// The footprint of a record's payload. A deletion has none.
-fn measure(payload: Option<&[u8]>) -> Footprint {
+fn measure_payload(payload: Option<&[u8]>) -> Footprint {
     payload.and_then(decode).as_ref().map(Footprint::of).unwrap_or_default()
 }
 
@@ -125,9 +155,10 @@ pub(crate) fn check_batch(cluster: Snapshot<'_>, batch: &Batch) -> Result<(), St
         if !pending.contains(id) {
             return in_view;
         }
-        state.upcoming_value(id).map(|record| measure(record.payload())).unwrap_or_default()
+        state.upcoming_value(id).map(|record| measure_payload(record.payload())).unwrap_or_default()
     };
-    let measure_after = |id: &RecordId, before: Footprint| written.get(id).map_or(before, |payload| measure(*payload));
+    let measure_after =
+        |id: &RecordId, before: Footprint| written.get(id).map_or(before, |payload| measure_payload(*payload));
 
     let keys: BTreeSet<ServiceKey> = written.keys().chain(&pending).filter_map(|id| service_key(&id.key)).collect();
     let mut present = view.footprint();

@@ -12,7 +12,7 @@ use super::cron::MOST_RUNS;
 pub(crate) struct Footprint {
     /// The replicas of all but the global services.
     replicas: u64,
-    global_services: u64,
+    pub(crate) global_services: u64,
     pub(crate) ports: u64,
     pub(crate) routes: u64,
 }

@@ -84,6 +84,8 @@ rejections! {
             TooManyClusterReplicas { key: ServiceKey, count: u64, total: u64, limit: u64, remedy: &'static str } =>
                 error("the cluster would have {total} replicas and may have {limit}; {key} counts as {count}")
                 remedy("{remedy}"),
+            TooManyGlobalServices { total: u64, limit: u64 } =>
+                error("the cluster would have {total} global services and may have {limit}") remedy("remove some"),
         }
         /// The services of the cluster would have too many ports.
         "too-many-ports" (BadRequest) {

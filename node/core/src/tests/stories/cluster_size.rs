@@ -51,11 +51,14 @@ fn count(cluster: &Cluster, n: usize) -> u64 {
     node(cluster, n).view().footprint().count_replicas(cluster.hosts.len() as u64)
 }
 
-/// A cluster of two whose services count as 19,998 replicas.
+/// A cluster of two whose services count as 21,998 replicas. Small requests have used up nearly all of its reserve.
 fn nearly_full() -> Cluster {
     let mut cluster = Cluster::new(2);
     written(&send(&mut cluster, 0, deploy("big", &[("a", slow_job(10_000)), ("b", slow_job(9_997))], None)));
     written(&send(&mut cluster, 0, deploy("shop", &[("web", service(1))], None)));
+    for slots in (100..=2_000).step_by(100) {
+        written(&send(&mut cluster, 0, deploy("small", &[("c", slow_job(slots))], None)));
+    }
     cluster
 }
 
@@ -68,10 +71,23 @@ fn scale_beyond_the_limit_of_the_cluster_is_refused() {
     let mut cluster = nearly_full();
     let (kind, text) = refused(&send(&mut cluster, 1, scale("shop/web", 4)));
     assert_eq!(kind, RejectionKind::BadRequest);
-    assert!(text.starts_with("the cluster would have 20001 replicas and may have 20000; shop/web counts as 4; "));
+    assert!(text.starts_with("the cluster would have 22001 replicas and may have 20000; big/a counts as 10000; "));
 
     written(&send(&mut cluster, 1, scale("shop/web", 3)));
-    assert_eq!(count(&cluster, 0), 20_000);
+    assert_eq!(count(&cluster, 0), 22_000);
+}
+
+#[test]
+fn only_a_small_request_may_exceed_the_limit() {
+    let mut cluster = Cluster::new(1);
+    written(&send(&mut cluster, 0, deploy("big", &[("a", slow_job(10_000)), ("b", slow_job(10_000))], None)));
+    assert!(is_too_many(&send(&mut cluster, 0, deploy("shop", &[("web", autoscaled(101))], None))));
+    written(&send(&mut cluster, 0, deploy("shop", &[("web", autoscaled(100))], None)));
+}
+
+#[test]
+fn global_services_are_limited_before_nodes_join() {
+    assert_eq!(deploy_copies(&Service { mode: Mode::Global, ..service(1) }, 251), "too-many-replicas");
 }
 
 #[test]
@@ -112,7 +128,7 @@ fn cluster_beyond_its_limit_merges_records_and_accepts_requests_that_add_nothing
     written(&send(&mut cluster, 0, scale("shop/web", 3)));
     written(&send(&mut cluster, 1, scale("big/b", 9_999)));
     cluster.cut.clear();
-    cluster.until("both have both writes", 60, |f| (0..2).all(|n| count(f, n) == 20_002));
+    cluster.until("both have both writes", 60, |f| (0..2).all(|n| count(f, n) == 22_002));
 
     written(&send(&mut cluster, 0, deploy("shop", &[("api", service(3))], None)));
     written(&send(&mut cluster, 0, scale("shop/api", 2)));
@@ -120,7 +136,7 @@ fn cluster_beyond_its_limit_merges_records_and_accepts_requests_that_add_nothing
 
     let big = StackName::new("big").expect("a name");
     written(&send(&mut cluster, 0, Request::Remove { stack: big, ack: Ack::All, timeout: TIMEOUT }));
-    assert_eq!(count(&cluster, 1), 2);
+    assert_eq!(count(&cluster, 1), 2_002);
 }
 
 #[test]
@@ -128,13 +144,13 @@ fn service_in_a_first_wave_counts_once_with_its_larger_version() {
     let mut cluster = nearly_full();
     let waves = Some(Waves { first: WaveSize::Nodes(1), wait: Duration::from_secs(5) });
     written(&send(&mut cluster, 0, deploy("shop", &[("web", service(3))], waves)));
-    assert_eq!(count(&cluster, 1), 20_000);
+    assert_eq!(count(&cluster, 1), 22_000);
     assert!(is_too_many(&send(&mut cluster, 1, scale("big/b", 9_998))));
 
     cluster.until("the wave has ended", 30, |f| f.is_up("web", 3));
     cluster.kill_agent(1);
     cluster.boot(1);
-    assert_eq!([count(&cluster, 0), count(&cluster, 1)], [20_000; 2]);
+    assert_eq!([count(&cluster, 0), count(&cluster, 1)], [22_000; 2]);
 }
 
 #[test]
