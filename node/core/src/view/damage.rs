@@ -71,3 +71,27 @@ fn repairs(record: &Record, damaged: Hlc) -> bool {
         damaged.hour() < context.below || context.seen.iter().any(|(_, stamp)| *stamp == damaged.0)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::id::{Actor, Generation, NodeId};
+    use dunlin_gossip::model::Requester;
+    use dunlin_gossip::wire::Context;
+
+    use super::*;
+    use crate::test_node::WALL;
+
+    #[test]
+    fn tombstone_repairs_only_a_record_that_its_author_has_seen() {
+        let [writer, author] = [1, 2].map(|n| Actor { node: NodeId([n; 16]), generation: Generation(1) });
+        let damaged = Hlc::from_wall(WALL);
+        let later = Hlc(damaged.0 + 1);
+        let tombstone = |seen_of_writer: u64| {
+            let seen = [(writer, seen_of_writer), (author, later.0)].into();
+            let context = Context { author, asker: Requester::default(), seen, below: 0 };
+            Record::write(RecordId::stack(&StackName::new("shop").expect("a name")), context.into(), later, None)
+        };
+        assert!(repairs(&tombstone(damaged.0), damaged));
+        assert!(!repairs(&tombstone(damaged.0 - 1), damaged));
+    }
+}

@@ -3,7 +3,7 @@
 use dunlin_gossip::model::{Arming, GroupId, Job, Prefer, ProtectionLevel, Service, Succession};
 use dunlin_gossip::wire::Kind;
 
-use super::backups::{node, send};
+use super::backups::{node, send, with_engines};
 use super::copy_reports::{mounting, volume};
 use super::fed_cluster::FedCluster;
 use super::*;
@@ -84,18 +84,23 @@ fn job_that_its_guard_kills_after_its_timeout_fails_and_does_not_run_again() {
 #[test]
 fn new_data_is_armed_only_once_the_lease_covers_the_deadline_of_its_majority_replica() {
     for offset_ms in [0, 700, 1_400] {
-        let mut fed = start_armed(mounting(&["data"], &[]));
-        let group = find_group(&fed);
         let mut lock = mounting(&["locks"], &[]);
         lock.spec.prefer = Prefer::Majority;
-        let on_home = Constraint { attribute: "node.hostname".into(), op: ConstraintOp::Equal, value: "n0".into() };
-        lock.spec.constraints.push(on_home);
-        (1..3).for_each(|n| fed.cluster.hosts[n].disk_latency = Duration::from_secs(3));
+        let mut fed = FedCluster::around(with_engines(3), |cluster| {
+            cluster.deploy(0, &[("db", mounting(&["data"], &[])), ("lock", lock)]);
+            cluster.until("both run", 60, |f| f.is_up("db", 1) && f.is_up("lock", 1));
+        });
+        let protect_locks = |level| Request::Protect { volume: Some(volume("locks")), level, standby: None };
+        written(&send(&mut fed.cluster, 0, protect_locks(ProtectionLevel::Off)));
+        // The renewals of the two leases get another distance in each round.
         fed.cluster.run(Duration::from_millis(offset_ms));
-        let ack = Ack::Nodes(1);
-        let timeout = Duration::from_secs(5);
-        fed.cluster.request(0, Request::Add { service: key("lock"), specification: lock.into(), ack, timeout });
+        fed.protect(ProtectionLevel::Failover);
+        fed.until("it is armed", 120, FedCluster::is_armed);
+        fed.run(5);
 
+        let group = find_group(&fed);
+        (1..3).for_each(|n| fed.cluster.hosts[n].disk_latency = Duration::from_secs(3));
+        fed.cluster.request(0, protect_locks(ProtectionLevel::Failover));
         let is_armed = |record: &Succession| record.standby().is_some() && record.members.len() == 2;
         for step in 0.. {
             assert!(step < 600, "not armed with the new data\n{}", fed.cluster.describe());

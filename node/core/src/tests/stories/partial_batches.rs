@@ -61,51 +61,29 @@ fn removal_that_has_seen_a_wave_deletes_its_staged_services() {
     cluster.until("nothing is staged", 20, |f| (0..2).all(|n| node(f, n).view().staged(&stack()).next().is_none()));
 }
 
-/// Node 0 scales `web` while node 1 removes its stack. Node 0 then has both writes, and runs `web`.
-fn scale_beside_removal() -> Cluster {
-    let mut cluster = Cluster::new(2);
-    order(&mut cluster, 1, OrderEdit::Cordon);
-    cluster.deploy(0, &[("web", service(1))]);
-    cluster.until("it runs", 20, |f| f.is_up("web", 1));
-
-    cluster.cut.insert((0, 1));
-    let scale = Request::Scale { service: key("web"), replicas: 2, ack: Ack::Nodes(1), timeout: TIMEOUT };
-    written(&send(&mut cluster, 0, scale));
-    written(&send(&mut cluster, 1, remove()));
-    cluster.cut.clear();
-    cluster.until("both have both writes", 60, |f| {
-        f.is_up("web", 2) && node(f, 0).gossip().state().siblings(&RecordId::service(&key("web"))).len() == 2
-    });
-    cluster
-}
-
+/// Node 0 scales `web` while node 1 removes its stack. One record of the scaling is damaged before the removal arrives.
 #[test]
 fn concurrent_deletion_does_not_repair_a_damaged_record() {
     for damaged in [RecordId::service(&key("web")), RecordId::stack(&stack())] {
-        let mut cluster = scale_beside_removal();
+        let mut cluster = Cluster::new(2);
+        order(&mut cluster, 1, OrderEdit::Cordon);
+        cluster.deploy(0, &[("web", service(1))]);
+        cluster.until("it runs", 20, |f| f.is_up("web", 1));
+
         cluster.cut.insert((0, 1));
+        let scale = Request::Scale { service: key("web"), replicas: 2, ack: Ack::Nodes(1), timeout: TIMEOUT };
+        written(&send(&mut cluster, 0, scale));
+        written(&send(&mut cluster, 1, remove()));
+        cluster.until("both replicas run", 20, |f| f.placed("web").len() == 2);
+
         cluster.kill_agent(0);
         cluster.damage_value(0, &damaged);
         cluster.boot(0);
-        cluster.run(Duration::from_secs(30));
-        assert_eq!(cluster.placed("web").len(), 2, "{damaged:?}");
-
         cluster.cut.clear();
-        cluster.until("a peer has repaired it", 60, |f| node(f, 0).view().is_stack_intact(&stack()));
+        cluster.until("the deletion has arrived", 60, |f| {
+            node(f, 0).gossip().state().siblings(&damaged).iter().any(|record| record.payload().is_none())
+        });
+        cluster.run(Duration::from_secs(10));
+        assert_eq!(cluster.placed("web").len(), 2, "{damaged:?}");
     }
-}
-
-#[test]
-fn deletion_that_has_seen_a_damaged_record_repairs_it() {
-    let mut cluster = Cluster::new(2);
-    cluster.deploy(0, &[("web", service(2))]);
-    cluster.until("it runs", 20, |f| f.is_up("web", 2));
-    cluster.cut.insert((0, 1));
-    written(&send(&mut cluster, 1, remove()));
-
-    cluster.kill_agent(0);
-    cluster.damage_value(0, &RecordId::service(&key("web")));
-    cluster.copy_records(1, 0, |id| id.kind == Kind::SERVICE);
-    cluster.boot(0);
-    assert_eq!(node(&cluster, 0).view().damaged().count(), 0);
 }
