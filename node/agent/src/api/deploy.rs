@@ -444,7 +444,7 @@ async fn decide(
     // A port at a floating address ties its service to no host, which matters for the place of its data.
     let name = stack.clone();
     let resolve = move |node: &Node| -> Result<_, Rejection> {
-        cluster_size::check_stack(node.view(), &name, &services)?;
+        cluster_size::check_project(node.view(), &name, &services)?;
         cluster_ports::resolve(node.view(), &name, &mut services);
         Ok(services)
     };

@@ -146,18 +146,20 @@ fn resolve_claims<'a>(view: &'a View, mut claims: Vec<(&'a ServiceKey, &'a Decla
         (declared.source != Source::Dunlin, since)
     });
     let mut linker = Linker::new(view);
-    // The places in `routes` of those that have each name.
-    let mut owners: BTreeMap<&HostName, Vec<usize>> = BTreeMap::new();
+    // The places in `routes` of those that have each name, by stack. The routes of one stack never conflict.
+    let mut owners: BTreeMap<&HostName, BTreeMap<&StackName, Vec<usize>>> = BTreeMap::new();
     let page_name = view.http().page_name();
     let mut holders = BTreeMap::new();
     let mut routes: Vec<ClusterRoute<'_>> = Vec::new();
     for (service, declared @ DeclaredRoute { route, references, refusal, .. }) in claims {
         let mut joined = ClusterRoute::new(service, declared);
-        let places = owners.entry(&route.host).or_default();
-        let rivals = places.iter().map(|place| &routes[*place]).filter(|it| are_in_conflict(view, it, &joined));
-        let owner = rivals.min_by_key(|it| !claim_same_path(it, &joined));
+        let stacks = owners.entry(&route.host).or_default();
+        let places = stacks.iter().filter(|(stack, _)| ***stack != service.stack).flat_map(|(_, places)| places);
+        let rivals = places.copied().filter(|place| are_in_conflict(view, &routes[*place], &joined));
+        let place = rivals.min_by_key(|place| (!claim_same_path(&routes[*place], &joined), *place));
+        let owner = place.map(|place| &routes[place]);
         if owner.is_none() {
-            places.push(routes.len());
+            stacks.entry(&service.stack).or_default().push(routes.len());
         }
         let requests = (&service.stack, &route.host, &route.path, route.scheme, route.priority);
         let holder = *holders.entry(requests).or_insert(service);
@@ -347,10 +349,10 @@ pub(crate) fn list_rivals(view: &View) -> Vec<Rival<'_>> {
 pub(crate) fn check_deploy(view: &View, after: &View, stack: &StackName) -> Result<Vec<String>, RouteRejection> {
     let before = resolve(view);
     let routes = resolve(after);
-    let own = || routes.iter().filter(|it| it.service.stack == *stack);
-    let names: BTreeSet<&HostName> = own().map(|it| &it.route.host).collect();
+    let own: Vec<_> = routes.iter().filter(|it| it.service.stack == *stack).collect();
+    let names: BTreeSet<&HostName> = own.iter().map(|it| &it.route.host).collect();
     let mut owners = before.iter().filter(|it| it.has_requests() && it.service.stack != *stack);
-    if let Some(owner) = owners.find(|it| own().any(|new| are_in_conflict(after, it, new))) {
+    if let Some(owner) = owners.find(|it| own.iter().any(|new| are_in_conflict(after, it, new))) {
         return Err(RouteRejection::NameTaken { name: owner.route.name(), owner: owner.service.clone() });
     }
     // A deploy that removes a shared middleware refuses the routes of other stacks.

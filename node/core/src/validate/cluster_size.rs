@@ -22,6 +22,10 @@ const REPLICAS_PER_NODE: u64 = 250;
 const SMALL_GROWTH: u64 = 100;
 /// The most routes of a cluster. A deploy compares routes in pairs, so more nodes do not raise this.
 const MAX_CLUSTER_ROUTES: u64 = 5_000;
+/// The most constraints with a regular expression in a cluster. Each plan and each listing compiles them again.
+const MAX_CLUSTER_PATTERNS: u64 = 100;
+/// The most replicas that a deploy may give one stack. Its forecast tries each on every node, and cannot be cancelled.
+const MAX_STACK_REPLICAS: u64 = 20_000;
 
 /// The effect of a request on one service.
 struct Resize {
@@ -93,6 +97,11 @@ fn check_limits(
         let total = routes.after;
         return Err(StackRejection::TooManyClusterRoutes { key, count, total, limit: MAX_CLUSTER_ROUTES });
     }
+
+    let patterns = Totals { before: present.patterns, after: future.patterns };
+    if patterns.exceeds(MAX_CLUSTER_PATTERNS) {
+        return Err(StackRejection::TooManyPatterns { total: patterns.after, limit: MAX_CLUSTER_PATTERNS });
+    }
     Ok(())
 }
 
@@ -118,11 +127,29 @@ fn is_service(id: &RecordId) -> bool {
     matches!(id.kind, Kind::SERVICE | Kind::STAGED)
 }
 
-/// Checks the services that would replace those of a stack, before any work is done for each of their replicas.
+/// Checks the size of a project, before any work is done for each of its replicas.
 ///
 /// # Errors
-/// They add replicas, ports or routes, and the cluster would have too many.
-pub fn check_stack(
+/// It would take the cluster beyond a limit, or its stack.
+pub fn check_project(
+    view: &View,
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Result<(), StackRejection> {
+    check_stack(view, stack, services)?;
+    let replicas = Totals {
+        before: view.held(stack).map(|(key, ..)| view.footprint_of(key).count_replicas(0)).sum(),
+        after: services.values().map(|service| Footprint::of(service).count_replicas(0)).sum(),
+    };
+    if replicas.exceeds(MAX_STACK_REPLICAS) {
+        let stack = stack.clone();
+        return Err(StackRejection::TooManyStackReplicas { stack, total: replicas.after, limit: MAX_STACK_REPLICAS });
+    }
+    Ok(())
+}
+
+/// Checks the services that would replace those of a stack against the limits of the cluster.
+pub(crate) fn check_stack(
     view: &View,
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,

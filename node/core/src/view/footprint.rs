@@ -1,7 +1,7 @@
 //! Adds up the replicas, ports and routes of all services, for the limits on the size of a cluster.
 
 use dunlin_gossip::limits::MAX_REPLICAS;
-use dunlin_gossip::model::{Cron, MissedPolicy, Mode, Overlap, Service, ServiceKey};
+use dunlin_gossip::model::{ConstraintOp, Cron, MissedPolicy, Mode, Overlap, Service, ServiceKey};
 use dunlin_routes::Declared;
 
 use super::View;
@@ -15,6 +15,8 @@ pub(crate) struct Footprint {
     pub(crate) global_services: u64,
     pub(crate) ports: u64,
     pub(crate) routes: u64,
+    /// The constraints with a regular expression.
+    pub(crate) patterns: u64,
 }
 
 impl Footprint {
@@ -31,11 +33,14 @@ impl Footprint {
             Mode::Job(job) => slots(job.completions),
             Mode::Cron(cron) => slots(cron.job.completions) * count_runs(&cron) as u64,
         };
+        let operators = spec.constraints.iter().map(|constraint| constraint.op);
         Self {
             replicas,
             global_services: u64::from(mode.is_global()),
             ports: spec.ports.len() as u64,
             routes: Declared::read(spec).routes.len() as u64,
+            patterns: operators.filter(|op| matches!(op, ConstraintOp::Matches | ConstraintOp::MatchesNot)).count()
+                as u64,
         }
     }
 
@@ -63,6 +68,7 @@ impl Footprint {
             global_services: operation(self.global_services, other.global_services),
             ports: operation(self.ports, other.ports),
             routes: operation(self.routes, other.routes),
+            patterns: operation(self.patterns, other.patterns),
         }
     }
 }

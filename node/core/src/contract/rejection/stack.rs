@@ -79,11 +79,14 @@ rejections! {
             Full { stack: StackName, count: usize } =>
                 error("stack {stack} has {count} services already") remedy("remove some that have finished"),
         }
-        /// The cluster would have too many replicas.
+        /// The cluster or the stack would have too many replicas.
         "too-many-replicas" (BadRequest) {
             TooManyClusterReplicas { key: ServiceKey, count: u64, total: u64, limit: u64, remedy: &'static str } =>
                 error("the cluster would have {total} replicas and may have {limit}; {key} counts as {count}")
                 remedy("{remedy}"),
+            TooManyStackReplicas { stack: StackName, total: u64, limit: u64 } =>
+                error("stack {stack} would have {total} replicas and may have {limit}")
+                remedy("use fewer replicas, or split the stack"),
             TooManyGlobalServices { total: u64, limit: u64 } =>
                 error("the cluster would have {total} global services and may have {limit}") remedy("remove some"),
         }
@@ -98,6 +101,12 @@ rejections! {
             TooManyClusterRoutes { key: ServiceKey, count: u64, total: u64, limit: u64 } =>
                 error("the cluster would have {total} routes and may have {limit}; {key} has {count}")
                 remedy("use fewer names and paths, or remove other services"),
+        }
+        /// The cluster would have too many constraints with a regular expression.
+        "too-many-patterns" (BadRequest) {
+            TooManyPatterns { total: u64, limit: u64 } =>
+                error("the cluster would have {total} constraints with =~ or !~ and may have {limit}")
+                remedy("use a label, or 'in' with a list of values"),
         }
         /// The path of the project directory is too long.
         "path-too-long" (BadRequest) {

@@ -1,15 +1,17 @@
 //! A cluster has limits for all its replicas, ports and routes. Only requests that add some are refused.
 
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
     Autoscale, Cron, Job, Metric, MissedPolicy, Overlap, PortSpec, Service, ServiceKey, StackName, WaveSize, Waves,
 };
 
 use super::backups::{node, send};
 use super::*;
-use crate::contract::Power;
+use crate::contract::{Power, StackRejection};
 use crate::jobs::cron::parse;
 use crate::query::ask;
-use crate::view::Footprint;
+use crate::validate::cluster_size::check_project;
+use crate::view::{Footprint, View};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -182,6 +184,31 @@ fn deploy_beyond_the_routes_of_a_cluster_is_refused() {
     let mut site = service(0);
     site.spec.http = (0..200).map(|n| format!(r#"{{"host": "h{n}.example.com"}}"#)).collect();
     assert_eq!(deploy_copies(&site, 26), "too-many-routes");
+}
+
+#[test]
+fn deploy_beyond_the_regular_expressions_of_a_cluster_is_refused() {
+    let mut web = service(0);
+    web.spec.constraints.push(Constraint {
+        attribute: "node.hostname".into(),
+        op: ConstraintOp::Matches,
+        value: "^n".into(),
+    });
+    assert_eq!(deploy_copies(&web, 101), "too-many-patterns");
+}
+
+#[test]
+fn project_is_limited_in_a_cluster_with_room_for_more() {
+    let mut view = View::new(id(0));
+    for n in 1..100 {
+        view.set_member(id(n), MemberState::Alive);
+    }
+    let check = |last| {
+        let counts = [("a", 10_000), ("b", 9_999), ("c", last)];
+        check_project(&view, &stack(), &counts.map(|(name, count)| (key(name).service, service(count))).into())
+    };
+    assert_eq!(check(1), Ok(()));
+    assert_eq!(check(2), Err(StackRejection::TooManyStackReplicas { stack: stack(), total: 20_001, limit: 20_000 }));
 }
 
 /// Deploys many copies of a service, and returns the code of the refusal.
