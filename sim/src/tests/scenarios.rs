@@ -59,6 +59,16 @@ fn random_stacks_check_forecasts_of_each_outcome() -> Result<(), String> {
     Ok(())
 }
 
+/// The lost replica has kept a global service out of its rack. The slots that have waited there get the rack first.
+#[test]
+fn forecast_lets_waiting_replicas_go_before_lost_ones() -> Result<(), String> {
+    let scenario = "random-stacks".to_owned();
+    for outcome in run(&RunOptions { scenario, nodes: None, seeds: 158..=158, jobs: 1, json: true })? {
+        assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
+    }
+    Ok(())
+}
+
 /// `web` reaches host 1 first. The standby there then refuses the takeover, although `db` has the higher priority.
 const CROWDED_STANDBY: &str = r#"
 name: crowded-standby

@@ -186,9 +186,11 @@ impl<'a> QueuedReplica<'a> {
     }
 }
 
-/// The sort key of the queue: priority, then round, then the order in which nodes place replicas.
+/// The sort key of the queue: priority, then round, then the order in which nodes place replicas. Among those
+/// that may fit at once, nodes take the replicas that have waited before those that have just lost their node.
 fn turn(queued: &QueuedReplica<'_>) -> impl Ord + use<> {
-    (Reverse(queued.waiting.spec.priority), queued.round, order_key(&queued.waiting))
+    let is_senior = queued.is_patient && queued.has_waited;
+    (Reverse(queued.waiting.spec.priority), queued.round, !is_senior, order_key(&queued.waiting))
 }
 
 /// Caches results for replicas that fit nowhere, so that thousands of them do not take much longer than dozens.
