@@ -152,7 +152,7 @@ fn global_service_is_a_risk_only_on_its_last_host() {
 #[test]
 fn global_service_that_is_ready_nowhere_is_a_risk() {
     let mut cluster = Cluster::prepared(3, |_, host| host.unhealthy = true);
-    deploy(&mut cluster, &[("agent", Service { mode: Mode::Global, ..super::dependencies::db() })]);
+    deploy(&mut cluster, &[("agent", Service { mode: Mode::Global, ..dependencies::db() })]);
     assert_eq!(list_risks(&lose(&mut cluster, 1)), ["shop/agent has no ready replica even now"]);
 }
 
