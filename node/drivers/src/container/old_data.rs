@@ -55,6 +55,7 @@ fn describe_databases(place: &Path) -> String {
     let place = quoted(&place.to_string_lossy());
     format!(
         "\n{DATABASES_ANNOUNCEMENT} that lead nowhere, so that no backup job reads their old rows.\n\
+         That waits until the services are ready on their new host. A hidden file here lists them for dunlin.\n\
          A note beside each says how to use or delete it. Follow those before you delete this one.\n\
          List those notes:           find {place} -name '*.{NOTE}'\n"
     )
@@ -62,7 +63,7 @@ fn describe_databases(place: &Path) -> String {
 
 fn format_database_note(place: &Path, kept: &Path) -> String {
     "dunlin has moved this database to another host, with the folder around it.\n\
-     Files beside it that end in -wal, -shm or -journal belong to it. Delete them if you delete it.\n\
+     Files in this folder with its name and -wal, -shm or -journal belong to it. Delete them with it.\n\
      See where the data is now:  dunlin volume ls\n\
      \n"
     .to_owned()
