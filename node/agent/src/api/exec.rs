@@ -102,7 +102,7 @@ mod tests {
         for pieces in [&["{}\nab", "c"][..], &["{", "}", "\n", "abc"], &["{}\n", "", "abc"]] {
             let (line, rest) = first_line(chunks(pieces)).await.unwrap();
             assert_eq!(line, b"{}", "{pieces:?}");
-            let rest: Vec<Bytes> = rest.filter_map(async |piece| piece).collect().await;
+            let rest: Vec<Bytes> = rest.filter_map(std::future::ready).collect().await;
             assert_eq!(rest.concat(), b"abc", "{pieces:?}");
         }
     }

@@ -305,6 +305,10 @@ pub(crate) fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
             has_placed = true;
         } else {
             unplaced.push(next);
+            if turns::has_lost_its_host(view, waiting.replica) {
+                let more = rolling.follow(waiting.replica, ledger, view, nodes, preemption, moves);
+                queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));
+            }
         }
         // There is no move if a global service excludes the slot's node, or if the replica keeps waiting.
         let Some((head, mut why)) = end else { continue };

@@ -2,7 +2,8 @@
 //! first.
 //!
 //! With `start-first`, all replicas can be queued at once. With `stop-first`, a replica that finds no node blocks all
-//! later slots. Time is not modelled: the next replica follows as soon as an earlier one is placed.
+//! later slots, unless its host was lost. Time is not modelled: the next replica follows as soon as an earlier one is
+//! placed.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::ToString;
@@ -31,6 +32,12 @@ pub(crate) fn queue_kept<'a>(
         ..QueuedReplica::open(*slot, from(slot.replica))
     });
     queued.collect()
+}
+
+/// True if a replica is claimed only by nodes that are down. An update goes on without it if it fits nowhere.
+pub(super) fn has_lost_its_host(view: &View, replica: &ReplicaKey) -> bool {
+    let claims = view.of_replica(replica).filter(|(.., alloc)| alloc.phase.is_live());
+    claims.map(|(node, ..)| view.is_up(node)).max() == Some(false)
 }
 
 /// Groups the slots by service.
@@ -98,7 +105,7 @@ impl<'a> StopFirstQueue<'a> {
         self.0.keys().copied().collect()
     }
 
-    /// Records that a replica was placed, and calls [`Self::stop_next`] if later slots waited for it.
+    /// Records that a replica was placed or is passed over, and calls [`Self::stop_next`] if later slots waited for it.
     pub(super) fn follow<F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         &mut self,
         replica: &ReplicaKey,

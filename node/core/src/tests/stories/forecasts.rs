@@ -900,7 +900,7 @@ fn update_that_needs_more_room_stops_one_replica_and_warns() {
 }
 
 #[test]
-fn replica_without_room_blocks_update_of_higher_slots() {
+fn lost_replica_without_room_blocks_no_update_of_higher_slots() {
     let mut cluster = Cluster::new(3);
     cluster.deploy(0, &[("web", sized(3, 0, 600))]);
     cluster.until("each host has one", 5, |f| f.is_up("web", 3));
@@ -915,14 +915,14 @@ fn replica_without_room_blocks_update_of_higher_slots() {
     let planned = ask::plan(view, &[], &stack(), &file(&wanted), &BTreeMap::new()).expect("it can be deployed");
     let changes: Vec<_> =
         planned.changes.iter().map(|change| (change.replica.as_str(), change.action.as_str())).collect();
-    assert_eq!(changes, [("shop/web.1", "replace"), ("shop/web.2", "wait"), ("shop/web.3", "stay")], "{planned:#?}");
+    assert_eq!(changes, [("shop/web.1", "replace"), ("shop/web.2", "wait"), ("shop/web.3", "replace")], "{planned:#?}");
     cluster.deploy(survivor, &wanted);
     cluster.run(Duration::from_secs(30));
     let running = cluster.hosts.iter().flat_map(|host| host.running.values());
     let mut running: Vec<_> =
         running.map(|spec| (spec.replica.slot.to_string(), spec.environment.contains_key("A"))).collect();
     running.sort();
-    assert_eq!(running, [("1".to_string(), true), ("3".to_string(), false)], "{}", cluster.describe());
+    assert_eq!(running, [("1".to_string(), true), ("3".to_string(), true)], "{}", cluster.describe());
 }
 
 #[test]
