@@ -52,11 +52,10 @@ stories! {
             .settle("120s", [0])
     }
 
-    /// A slot has claims at two earlier revisions, and the rollout of the third waits for room. Only one claim may
-    /// stay.
+    /// A slot has two claims at stale revisions, and the rollout of the third revision waits. Only one claim may stay.
     one_of_two_claims_at_stale_revisions_yields fails_with NeitherYields {
         Story::cluster(8)
-            .seed(2)
+            .seed(131)
             .start(Start::Joined)
             .capacity(4_000, 8_192)
             .service("{name: web, replicas: 9, start: 500ms, ready: 400ms, fail-one-in: 10, cpu-milli: 1000, memory: 256MiB}")
