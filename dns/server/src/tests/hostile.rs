@@ -1,7 +1,7 @@
 //! Tests with malformed packets, disallowed clients and addresses that are in use.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
@@ -9,9 +9,21 @@ use dunlin_gossip::model::NodeName;
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, NameChange};
 use dunlin_test_host::wait::until_true;
+use tokio::net::UdpSocket;
 
 use crate::tests::wire::*;
 use crate::{DnsServer, Upstream};
+
+/// Returns once the server has read all earlier packets of a socket, and drops their answers.
+async fn catch_up(socket: &UdpSocket, server: SocketAddr) {
+    const ID: [u8; 2] = [0x12, 0x34];
+    let query = [&ID, &Query::of(WEB, A).bytes()[2..]].concat();
+    socket.send_to(&query, server).await.unwrap();
+    let mut answer = [0; 4_096];
+    while answer[..2] != ID {
+        tokio::time::timeout(Duration::from_secs(10), socket.recv(&mut answer)).await.expect("an answer").unwrap();
+    }
+}
 
 #[tokio::test]
 async fn server_survives_malformed_packets() {
@@ -37,15 +49,15 @@ async fn server_survives_malformed_packets() {
         }
         bytes.truncate(usize::try_from(rng.below(bytes.len() as u64 + 1)).unwrap().max(bytes.len() / 2));
         socket.send_to(&bytes, at).await.unwrap();
-        // Drain the answers regularly, so that neither side's queue overflows.
+        // Wait for the server regularly, so that neither side's queue overflows.
         if round % 16 == 0 {
-            let mut buffer = [0; 4_096];
-            while socket.try_recv(&mut buffer).is_ok() {}
+            catch_up(&socket, at).await;
         }
     }
     for garbage in [&b""[..], &[0xff; 11], &[0xff; 600], &[0; 12], &[0; 1_501]] {
         socket.send_to(garbage, at).await.unwrap();
     }
+    catch_up(&socket, at).await;
     assert_eq!(udp(at, &Query::of(WEB, A)).await.shape(), (0, [2, 0, 0]));
     assert!(server.answers().ignored > 0, "{:?}", server.answers());
 }
@@ -151,9 +163,9 @@ async fn wildcard_socket_replies_from_the_queried_address() {
         let mut config = config();
         config.listen = vec![listen.parse().unwrap()];
         let Ok(server) = DnsServer::start(config) else { continue };
-        let at = std::net::SocketAddr::new(ask.parse().unwrap(), server.addresses()[0].port());
+        let at = SocketAddr::new(ask.parse().unwrap(), server.addresses()[0].port());
         let any = if at.is_ipv4() { "127.0.0.1:0" } else { "[::1]:0" };
-        let Ok(socket) = tokio::net::UdpSocket::bind(any).await else { continue };
+        let Ok(socket) = UdpSocket::bind(any).await else { continue };
         // A connected socket receives only from the address that it queried.
         socket.connect(at).await.unwrap();
         socket.send(&Query::of("dunlin.internal", SOA).bytes()).await.unwrap();
