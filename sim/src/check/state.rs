@@ -46,7 +46,7 @@ pub(crate) struct Checks {
     pub(crate) epochs: Epochs,
     /// The pulled plug or cut uplink that the last step of the timeline has caused.
     pub(super) loss: Option<PromisedLoss>,
-    /// What `whatif` has said about the plug that the last step has pulled.
+    /// The forecast of `whatif` for the hosts that the last step has crashed.
     pub(super) forecast: Option<PendingForecast>,
     pub(super) quiet_from: Nanos,
     pub(super) calm_from: Nanos,
