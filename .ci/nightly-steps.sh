@@ -308,7 +308,7 @@ step_work() {
 }
 
 # The simulator finds each planted bug
-step_planted-bugs() { cargo test --workspace --locked --lib planted_bugs -- --nocapture; }
+step_planted-bugs() { cargo test --workspace --locked --lib -- --nocapture planted_bugs each_story_fails; }
 
 # Malformed packets, queries, state files and records
 step_fuzz() {

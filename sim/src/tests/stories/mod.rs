@@ -6,6 +6,7 @@
 //! processes, in `tests/tests/moved.rs` and `tests/tests/agent.rs`.
 //!
 //! `cargo test -p dunlin-sim stories` runs each story without its bugs and, in a debug build, with each of them.
+//! `DUNLIN_STORY_TURN=N` plants only a sixth of those bugs; six successive numbers cover all.
 //! `dunlin sim shrink` prints a new story in this syntax.
 
 use dunlin_gossip::canary::Bug;
@@ -74,14 +75,20 @@ fn each_story_fails_with_its_bugs() {
 #[cfg(debug_assertions)]
 fn plant_the_bugs_of_each_story() {
     use dunlin_gossip::canary::plant;
+    const TURNS: usize = 6;
+    let turn = std::env::var("DUNLIN_STORY_TURN").ok();
+    let turn = turn.map(|text| text.parse::<usize>().expect("DUNLIN_STORY_TURN is a number") % TURNS);
+
+    let runs = all().into_iter().flat_map(|(name, bugs, run)| bugs.iter().map(move |bug| (name, *bug, run)));
     let mut wrong = Vec::new();
-    for (name, bugs, run) in all() {
-        for bug in bugs {
-            plant(Some(*bug));
-            match run() {
-                Ok(()) => wrong.push(format!("{name} passes with {}", bug.name())),
-                Err(text) => println!("{name}, {}: {}", bug.name(), text.lines().next().unwrap_or_default()),
-            }
+    for (index, (name, bug, run)) in runs.enumerate() {
+        if turn.is_some_and(|turn| index % TURNS != turn) {
+            continue;
+        }
+        plant(Some(bug));
+        match run() {
+            Ok(()) => wrong.push(format!("{name} passes with {}", bug.name())),
+            Err(text) => println!("{name}, {}: {}", bug.name(), text.lines().next().unwrap_or_default()),
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
