@@ -25,7 +25,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use turns::StopFirstQueue;
 
-use crate::rollout::Turns;
+use crate::rollout::{Turns, is_slot_lost};
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 
@@ -305,7 +305,8 @@ pub(crate) fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
             has_placed = true;
         } else {
             unplaced.push(next);
-            if turns::has_lost_its_host(view, waiting.replica) {
+            if view.wanted(waiting.replica).is_some_and(|current| is_slot_lost(view, waiting.replica, current.revision))
+            {
                 let more = rolling.follow(waiting.replica, ledger, view, nodes, preemption, moves);
                 queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));
             }

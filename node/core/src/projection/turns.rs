@@ -34,12 +34,6 @@ pub(crate) fn queue_kept<'a>(
     queued.collect()
 }
 
-/// True if a replica is claimed only by nodes that are down. An update goes on without it if it fits nowhere.
-pub(super) fn has_lost_its_host(view: &View, replica: &ReplicaKey) -> bool {
-    let claims = view.of_replica(replica).filter(|(.., alloc)| alloc.phase.is_live());
-    claims.map(|(node, ..)| view.is_up(node)).max() == Some(false)
-}
-
 /// Groups the slots by service.
 fn of_services<'s, 'a>(slots: &'s [WaitingReplica<'a>]) -> impl Iterator<Item = &'s [WaitingReplica<'a>]> {
     slots.chunk_by(|one, next| one.replica.service == next.replica.service)

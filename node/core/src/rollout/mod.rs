@@ -26,4 +26,4 @@ pub(crate) mod wave;
 
 pub(crate) use editor::{RolloutEditor, halt_reason};
 pub(crate) use restart::pause_warning;
-pub(crate) use turns::{StopCause, Turns};
+pub(crate) use turns::{StopCause, Turns, is_slot_lost};

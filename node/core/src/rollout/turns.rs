@@ -25,7 +25,7 @@ use dunlin_gossip::model::{
     Slot, UpdateOrder, UpdatePolicy, Wave,
 };
 use dunlin_gossip::time::{Duration, Instant};
-pub(crate) use unready::StopCause;
+pub(crate) use unready::{StopCause, is_slot_lost};
 
 use crate::allocation::earliest;
 use crate::view::{InForce, View};
@@ -253,7 +253,7 @@ impl Progress {
             let is_ready = is_ready(view, &replica, current.revision);
             // A lost slot still holds the stop of the next one, until it has an owner or is known to fit nowhere.
             (is_ready && (!keeps_old(view, &replica, current.revision) || has_waited()))
-                || (unready::is_lost(view, &replica, current.revision) && has_waited())
+                || (is_slot_lost(view, &replica, current.revision) && has_waited())
                 || failed.contains(&replica.slot)
         };
         let is_fresh = |slot: &u32| !self.beyond.contains(slot) && is_done(*slot);

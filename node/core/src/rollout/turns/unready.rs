@@ -292,7 +292,7 @@ fn is_moving(view: &View, replica: &ReplicaKey) -> bool {
 
 /// True if a slot has no owner since the host of its old replica was lost. Unlike a slot that the update has left without
 /// room, it says nothing against the new revision.
-pub(super) fn is_lost(view: &View, replica: &ReplicaKey, revision: RevisionId) -> bool {
+pub(crate) fn is_slot_lost(view: &View, replica: &ReplicaKey, revision: RevisionId) -> bool {
     let live = || view.of_replica(replica).filter(|(.., alloc)| alloc.phase.is_live());
     live().any(|(.., alloc)| alloc.revision != revision)
         && !live().any(|(node, ..)| view.is_up(node))
