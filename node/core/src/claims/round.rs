@@ -17,7 +17,7 @@ use dunlin_placement::{self as placement, Candidate, PlanInput, PlanLedger, Wait
 use super::plan::plan;
 use super::preempt::{self, Prospect};
 use super::scheduler::Scheduler;
-use super::{backoff, rules};
+use super::{backoff, rules, takeover_room};
 use crate::rollout::wave;
 use crate::snapshot::Snapshot;
 use crate::view::{ActiveRefusals, InForce, Ownership};
@@ -309,10 +309,13 @@ impl Scheduler {
                 unowned.push(Unowned { replica, current: current.clone(), refused });
             }
         }
+        // A standby has kept room for these, and a plan must not give that to a replica which it would decline.
+        let awaited = takeover_room::list_awaited_services(view);
         unowned.sort_by_cached_key(|entry| {
             let service = &entry.current.service;
             let seniority = self.schedule.seniority(&entry.replica, service.mode.job().is_some());
-            (Reverse(service.spec.priority), seniority, placement::order_key(&entry.as_waiting()))
+            let is_awaited = awaited.contains(&entry.replica.service);
+            (!is_awaited, Reverse(service.spec.priority), seniority, placement::order_key(&entry.as_waiting()))
         });
         unowned
     }

@@ -79,6 +79,10 @@ impl Node {
         let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
         out.cost += round.cost;
         while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
+            if conditions.has_majority && self.scheduler.keeps_room_from(&self.view, &attempt, now) {
+                self.scheduler.record_attempt(&mut round, &attempt, None);
+                continue;
+            }
             let claim = NewClaim { replica: &attempt.replica, current: &attempt.current, replaces: &attempt.replaces };
             // The lease comes first, so that nothing is preempted for a replica that may not start.
             let has_lease = self.leases.acquire(claim.replica, claim.current.service.spec.prefer, now);

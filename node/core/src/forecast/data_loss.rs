@@ -13,7 +13,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::paths::Paths;
-use super::successors::place_lost;
 use crate::data::failover::conditions::{is_armed, is_being_restored};
 use crate::data::failover::visitors::lacks_live_entry;
 use crate::data::moves::obstacle::find_obstacle;
@@ -113,7 +112,6 @@ pub(super) fn predict_loss(
         changes.extend(list_uncopied(view, *node, DataAction::Lose));
     }
     let has_majority = |node: NodeId| paths.has_majority(view, voters, gone, node);
-    let mut at_takeover = None;
     for (id, group) in current_groups(view) {
         let is_armed = is_armed(view, *id, group) || planted(Bug::UnarmedCalledSafe);
         let is_last_copy = !view.is_up(group.home) && group.standby.is_some_and(|node| gone.contains(&node));
@@ -124,11 +122,7 @@ pub(super) fn predict_loss(
         if gone.contains(&group.home) || is_last_copy {
             let mut change = judge_standby(view, group, gone);
             if is_certain && change.action() == Some(DataAction::Promote) {
-                // A standby checks its room once the lease has expired. Replicas without data have moved by then.
-                let at_takeover = at_takeover.get_or_insert_with(|| place_lost(view, after, voters));
-                let later =
-                    || Some(format!("once other replicas have moved, {}", find_standby_obstacle(at_takeover, group)?));
-                if let Some(why) = find_standby_obstacle(after, group).or_else(later) {
+                if let Some(why) = find_standby_obstacle(after, group) {
                     change.why = why;
                 } else {
                     take_over(after, group);

@@ -9,19 +9,9 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, ReplicaKey};
 
 use super::Move;
-use crate::projection::moves::predict_moves;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 use crate::view::headers::{header_of, live_headers};
-
-/// Returns `after` as it would be once the replicas that have lost their node are placed.
-pub(super) fn place_lost(view: &View, after: &View, voters: &[NodeId]) -> View {
-    let projection = predict_moves(view, after, voters, &[], Vec::new());
-    let mut placed = after.clone();
-    end_preempted(&mut placed, &projection.preempted);
-    add_successors(view, &mut placed, &projection.moves);
-    placed
-}
 
 /// Removes the allocations of the preempted replicas.
 pub(super) fn end_preempted(after: &mut View, preempted: &[ReplicaKey]) {

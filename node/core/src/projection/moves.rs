@@ -2,7 +2,8 @@
 //!
 //! The order decides who gets scarce room, so it follows a real loss. Nodes first place all that fits without a
 //! preemption, and try the rest again after each change. They preempt some seconds later. A standby takes data over
-//! later still, once the lease of its home has expired.
+//! later still, once the lease of its home has expired. It keeps the room for that, so its services come first if
+//! others would take it.
 
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
@@ -60,7 +61,6 @@ pub(crate) fn predict_moves(
     let refused = refusals(after, &open);
     let candidates = after.candidates();
     let mix = after.mix();
-    let mut ledger = empty_ledger(&candidates, &mix);
     let (kept, lost): (Vec<WaitingReplica<'_>>, Vec<WaitingReplica<'_>>) =
         waiting(&open, &refused).into_iter().partition(|waiting| leaving.contains(waiting.replica));
     let mut queued = queue_kept(&kept, |service| max_parallel_moves(&after.update_policy(service)), from);
@@ -69,14 +69,17 @@ pub(crate) fn predict_moves(
         ..QueuedReplica::open(waiting, from(waiting.replica))
     }));
 
-    let taken_over = list_taken_over(view, after);
+    let (mounting, tied) = list_taken_over(view, after);
+    let needs_kept_room =
+        |queued: &QueuedReplica<'_>| !queued.has_waited && tied.contains(&queued.waiting.replica.service);
     let (late, early): (Vec<_>, Vec<_>) =
-        queued.into_iter().partition(|queued| taken_over.contains(&queued.waiting.replica.service));
-    let mut preemption = Preemption::new(|node| after.tenants(node));
-    let mut placements = Placements::default();
-    for arrivals in [early, late].into_iter().filter(|arrivals| !arrivals.is_empty()) {
-        placements.unplaced.extend(arrivals);
-        place_until_settled(&mut ledger, &mut preemption, after, &candidates, &mut placements);
+        queued.iter().copied().partition(|queued| mounting.contains(&queued.waiting.replica.service));
+    let mut ledger = empty_ledger(&candidates, &mix);
+    let (mut placements, has_preempted) = place_in_two_steps(&mut ledger, after, &candidates, early, late);
+    if has_preempted || placements.unplaced.iter().any(needs_kept_room) {
+        let (first, rest): (Vec<_>, Vec<_>) = queued.into_iter().partition(needs_kept_room);
+        ledger = empty_ledger(&candidates, &mix);
+        placements = place_in_two_steps(&mut ledger, after, &candidates, first, rest).0;
     }
     moves.extend(placements.moves.into_values());
 
@@ -94,15 +97,40 @@ pub(crate) fn predict_moves(
     Projection { moves, preempted, headroom: headroom(&candidates, &ledger) }
 }
 
-/// The services that need data whose home is down in `after`, and that another node has there.
-fn list_taken_over<'a>(view: &'a View, after: &View) -> BTreeSet<&'a ServiceKey> {
-    let mut services = BTreeSet::new();
+/// The services of the data whose home is down in `after`, and that another node has there: those that mount it, and
+/// all that move with it.
+fn list_taken_over<'a>(view: &'a View, after: &View) -> (BTreeSet<&'a ServiceKey>, BTreeSet<ServiceKey>) {
+    let mut mounting = BTreeSet::new();
+    let mut tied = BTreeSet::new();
     for (volume, home) in view.volumes().iter().filter(|(_, home)| !after.is_up(home.node)) {
         if after.locate_volume(volume).is_some_and(|node| node != home.node) {
-            services.extend(view.services_mounting(volume));
+            mounting.extend(view.services_mounting(volume));
+            tied.extend(view.data_set(home.node, [volume].into_iter()).services);
         }
     }
-    services
+    (mounting, tied)
+}
+
+/// Places two lists of replicas, one after the other. Also returns whether the second step has preempted a replica.
+fn place_in_two_steps<'a>(
+    ledger: &mut PlanLedger<'a>,
+    view: &'a View,
+    nodes: &[Candidate<'_>],
+    first: Vec<QueuedReplica<'a>>,
+    second: Vec<QueuedReplica<'a>>,
+) -> (Placements<'a>, bool) {
+    let mut preemption = Preemption::new(|node| view.tenants(node));
+    let mut placements = Placements::default();
+    let mut has_preempted = false;
+    for arrivals in [first, second] {
+        let before = placements.preempted.len();
+        if !arrivals.is_empty() {
+            placements.unplaced.extend(arrivals);
+            place_until_settled(ledger, &mut preemption, view, nodes, &mut placements);
+        }
+        has_preempted = placements.preempted.len() > before;
+    }
+    (placements, has_preempted)
 }
 
 /// Tries the unplaced replicas until no more of them find a node. They preempt only once nothing else fits.

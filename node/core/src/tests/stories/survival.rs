@@ -1,12 +1,15 @@
 //! The verdicts of `whatif` on ordinary applications. The simulator's scenario `random-stacks` searches for more.
 
-use dunlin_gossip::model::{Affinity, Dependency, Job, Service, ServiceName, StartCondition};
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::{Affinity, Dependency, Job, ReplicaKey, Service, ServiceName, Slot, StartCondition};
 
-use super::copy_reports::{arm, lose_with_voters, mounting, with_standby_in};
+use super::copy_reports::{GROUP, arm, lose_with_voters, mounting, with_standby_in};
 use super::failures::with_engines;
 use super::*;
+use crate::claims::round::Attempt;
+use crate::claims::scheduler::Scheduler;
 use crate::query::ask::{Change, Supposed, list_critical_nodes, suppose};
-use crate::view::View;
+use crate::view::{InForce, View};
 
 fn name(text: &str) -> ServiceName {
     ServiceName::new(text).expect("a name")
@@ -170,24 +173,48 @@ fn replica_that_finds_no_free_port_waits_and_is_no_risk_beside_another() {
     assert_eq!(cluster.placed("web").len(), 1);
 }
 
-/// `db` has the higher priority, so it would win the standby's room if both were placed at the same time.
-#[test]
-fn replica_without_data_takes_the_room_of_the_standby_before_the_takeover() {
+/// `db` and `web` run on n0. Each fits on n1, but not both, and n2 is cordoned.
+fn start_with_tight_standby() -> Cluster {
     let mut cluster = with_engines(3);
     let mut db = mounting(&["data"], &[]);
     db.spec.reservation.cpu_milli = 600;
     db.spec.firm_cpu = true;
-    db.spec.priority = 1;
     order(&mut cluster, 1, OrderEdit::Cordon);
     order(&mut cluster, 2, OrderEdit::Cordon);
     let filler = constrained(sized(200, 0), ConstraintOp::Equal, "n1");
     deploy(&mut cluster, &[("db", db), ("web", sized(400, 0)), ("filler", filler)]);
     order(&mut cluster, 1, OrderEdit::Uncordon);
     cluster.until("the standby has less room than both need", 20, |f| f.is_up("filler", 1));
-    let (mut view, home, _) = with_standby_in(&cluster);
+    cluster
+}
+
+#[test]
+fn forecast_gives_the_room_of_the_standby_to_the_takeover() {
+    let (mut view, home, _) = with_standby_in(&start_with_tight_standby());
     arm(&mut view);
 
     let supposed = lose_with_voters(&view, |name| name == home);
-    assert_eq!(list_actions(&supposed), ["wait shop/db.1", "move shop/web.1"]);
-    assert!(list_risks(&supposed)[0].starts_with("n1 could not take data over: once other replicas have moved"));
+    assert_eq!(list_actions(&supposed), ["move shop/db.1", "wait shop/web.1"]);
+    assert_eq!(supposed.data[0].action, "take-over");
+}
+
+#[test]
+fn standby_declines_only_replicas_that_leave_its_takeover_no_room() {
+    let cluster = start_with_tight_standby();
+    let (mut armed, ..) = with_standby_in(&cluster);
+    arm(&mut armed);
+    let mut view = view_of(&cluster, 1).clone();
+    view.copies.successions.set(GROUP, Some(armed.successions()[&GROUP].clone()));
+
+    let replica = ReplicaKey { service: key("web"), slot: Slot::Number(1) };
+    let declines = |view: &View, cpu_milli| {
+        let current = InForce { service: sized(cpu_milli, 0).into(), ..view.services()[&key("web")].clone() };
+        let attempt = Attempt { replica: replica.clone(), current, victims: Vec::new(), replaces: Vec::new() };
+        Scheduler::default().keeps_room_from(view, &attempt, cluster.now)
+    };
+    assert!(!declines(&view, 400), "the home is up");
+
+    view.set_member(id(0), MemberState::Down);
+    assert!(declines(&view, 400));
+    assert!(!declines(&view, 100));
 }
