@@ -30,7 +30,7 @@ pub mod rules;
 mod schedule;
 mod scheduler;
 mod stand_in;
-mod takeover_room;
+pub(crate) mod takeover_room;
 mod waits;
 
 pub(crate) use scheduler::Scheduler;

@@ -17,7 +17,8 @@ use dunlin_placement::{self as placement, Candidate, PlanInput, PlanLedger, Wait
 use super::plan::plan;
 use super::preempt::{self, Prospect};
 use super::scheduler::Scheduler;
-use super::{backoff, rules, takeover_room};
+use super::takeover_room::{KEEP_TIMEOUT, Takeovers};
+use super::{backoff, rules};
 use crate::rollout::wave;
 use crate::snapshot::Snapshot;
 use crate::view::{ActiveRefusals, InForce, Ownership};
@@ -58,6 +59,7 @@ pub(crate) struct Round {
     /// Sorted indexes of the replicas that fit on no node.
     nowhere: Vec<usize>,
     prospects: BTreeMap<usize, Prospect>,
+    takeovers: Takeovers,
     /// False once this node has taken a replica that the plan gave to another, or left one that the plan gave to it.
     is_as_planned: bool,
     /// The step of a healthy cluster.
@@ -138,7 +140,10 @@ impl Scheduler {
         let isolated_until = self.isolated_until(cluster, now);
         let patience = self.backoff.patience(cluster.gossip.spread_lag(now), now);
         let due = self.skip_assigned(due, patience, now);
-        let unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
+        let mut unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
+        let takeovers = if has_majority { Takeovers::find(cluster.view) } else { Takeovers::default() };
+        // The plan must not give the room of a takeover to a replica that this node would then decline.
+        unowned.sort_by_key(|entry| !takeovers.includes(&entry.replica.service));
         let step = rules::step(cluster.gossip.spread_time());
         let in_flight = self.backoff.count_in_flight(step + patience, now);
         let waiting: Vec<WaitingReplica<'_>> = unowned.iter().map(Unowned::as_waiting).collect();
@@ -151,6 +156,7 @@ impl Scheduler {
             rest,
             nowhere,
             prospects,
+            takeovers,
             is_as_planned: true,
             step,
             patience,
@@ -243,6 +249,12 @@ impl Scheduler {
         None
     }
 
+    /// True if this node must not make a claim yet, because it keeps the room for a takeover.
+    pub(crate) fn keeps_room_from(&self, cluster: Snapshot<'_>, round: &Round, attempt: &Attempt) -> bool {
+        round.takeovers.conflicts_with(cluster.view, attempt)
+            && self.schedule.since(&attempt.replica).is_some_and(|since| round.now < since + KEEP_TIMEOUT)
+    }
+
     /// Records the epoch of the claim that an attempt has led to, or that it has failed.
     pub(crate) fn record_attempt(&mut self, round: &mut Round, attempt: &Attempt, claimed: Option<Epoch>) {
         if let Some(epoch) = claimed {
@@ -309,13 +321,10 @@ impl Scheduler {
                 unowned.push(Unowned { replica, current: current.clone(), refused });
             }
         }
-        // A standby has kept room for these, and a plan must not give that to a replica which it would decline.
-        let awaited = takeover_room::list_awaited_services(view);
         unowned.sort_by_cached_key(|entry| {
             let service = &entry.current.service;
             let seniority = self.schedule.seniority(&entry.replica, service.mode.job().is_some());
-            let is_awaited = awaited.contains(&entry.replica.service);
-            (!is_awaited, Reverse(service.spec.priority), seniority, placement::order_key(&entry.as_waiting()))
+            (Reverse(service.spec.priority), seniority, placement::order_key(&entry.as_waiting()))
         });
         unowned
     }

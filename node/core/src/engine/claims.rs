@@ -79,7 +79,7 @@ impl Node {
         let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
         out.cost += round.cost;
         while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
-            if conditions.has_majority && self.scheduler.keeps_room_from(&self.view, &attempt, now) {
+            if self.scheduler.keeps_room_from(self.snapshot(), &round, &attempt) {
                 self.scheduler.record_attempt(&mut round, &attempt, None);
                 continue;
             }

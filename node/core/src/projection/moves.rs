@@ -5,7 +5,7 @@
 //! later still, once the lease of its home has expired. It keeps the room for that, so its services come first if
 //! others would take it.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ use dunlin_placement::{Candidate, PlanLedger, WaitingReplica};
 use super::turns::{StopFirstQueue, queue_kept};
 use super::{
     Headroom, Move, Placements, QueuedReplica, ReplicaAction, empty_ledger, headroom, keep_old_revisions, place_all,
-    refusals, take_leaseless, untaken, waiting,
+    refusals, take_leaseless, turn, untaken, waiting,
 };
 use crate::claims::rebalance::plan_moves;
 use crate::nodes::drain::max_parallel_moves;
@@ -75,11 +75,21 @@ pub(crate) fn predict_moves(
     let (late, early): (Vec<_>, Vec<_>) =
         queued.iter().copied().partition(|queued| mounting.contains(&queued.waiting.replica.service));
     let mut ledger = empty_ledger(&candidates, &mix);
-    let (mut placements, has_preempted) = place_in_two_steps(&mut ledger, after, &candidates, early, late);
-    if has_preempted || placements.unplaced.iter().any(needs_kept_room) {
-        let (first, rest): (Vec<_>, Vec<_>) = queued.into_iter().partition(needs_kept_room);
+    let mut preemption = Preemption::new(|node| after.tenants(node));
+    let mut placements = Placements::default();
+    let mut preempted_before = 0;
+    for arrivals in [&early, &late] {
+        preempted_before = placements.preempted.len();
+        if !arrivals.is_empty() {
+            placements.unplaced.extend(arrivals);
+            place_until_settled(&mut ledger, &mut preemption, after, &candidates, &mut placements);
+        }
+    }
+    if placements.preempted.len() > preempted_before || placements.unplaced.iter().any(needs_kept_room) {
+        let first_plan = plan_once(&mut empty_ledger(&candidates, &mix), after, &candidates, early);
+        let (takeovers, others): (Vec<_>, Vec<_>) = queued.into_iter().partition(needs_kept_room);
         ledger = empty_ledger(&candidates, &mix);
-        placements = place_in_two_steps(&mut ledger, after, &candidates, first, rest).0;
+        placements = place_beside_takeovers(&mut ledger, after, &candidates, takeovers, others, first_plan);
     }
     moves.extend(placements.moves.into_values());
 
@@ -101,36 +111,65 @@ pub(crate) fn predict_moves(
 /// all that move with it.
 fn list_taken_over<'a>(view: &'a View, after: &View) -> (BTreeSet<&'a ServiceKey>, BTreeSet<ServiceKey>) {
     let mut mounting = BTreeSet::new();
-    let mut tied = BTreeSet::new();
+    let mut by_home = BTreeMap::<NodeId, Vec<_>>::new();
     for (volume, home) in view.volumes().iter().filter(|(_, home)| !after.is_up(home.node)) {
         if after.locate_volume(volume).is_some_and(|node| node != home.node) {
             mounting.extend(view.services_mounting(volume));
-            tied.extend(view.data_set(home.node, [volume].into_iter()).services);
+            by_home.entry(home.node).or_default().push(volume);
         }
     }
-    (mounting, tied)
+    let tied = by_home.into_iter().flat_map(|(home, volumes)| view.data_set(home, volumes.into_iter()).services);
+    (mounting, tied.collect())
 }
 
-/// Places two lists of replicas, one after the other. Also returns whether the second step has preempted a replica.
-fn place_in_two_steps<'a>(
+/// The moves of the first plan after a loss. It knows of no takeover, and preempts nothing.
+fn plan_once<'a>(
     ledger: &mut PlanLedger<'a>,
     view: &'a View,
     nodes: &[Candidate<'_>],
-    first: Vec<QueuedReplica<'a>>,
-    second: Vec<QueuedReplica<'a>>,
-) -> (Placements<'a>, bool) {
+    queued: Vec<QueuedReplica<'a>>,
+) -> BTreeMap<&'a ReplicaKey, Move> {
     let mut preemption = Preemption::new(|node| view.tenants(node));
     let mut placements = Placements::default();
-    let mut has_preempted = false;
-    for arrivals in [first, second] {
-        let before = placements.preempted.len();
-        if !arrivals.is_empty() {
-            placements.unplaced.extend(arrivals);
-            place_until_settled(ledger, &mut preemption, view, nodes, &mut placements);
+    let queued = queued.into_iter().map(|queued| QueuedReplica { is_patient: true, ..queued }).collect();
+    place_all(ledger, &mut preemption, view, nodes, queued, StopFirstQueue::default(), &mut placements);
+    placements.moves
+}
+
+/// Places replicas while standbys keep their room for the `takeovers`. Each node claims what the first plan has given
+/// it, but a standby only as far as that leaves the room. The remaining replicas then look for another node.
+fn place_beside_takeovers<'a>(
+    ledger: &mut PlanLedger<'a>,
+    view: &'a View,
+    nodes: &[Candidate<'_>],
+    takeovers: Vec<QueuedReplica<'a>>,
+    mut others: Vec<QueuedReplica<'a>>,
+    mut first_plan: BTreeMap<&'a ReplicaKey, Move>,
+) -> Placements<'a> {
+    let mut preemption = Preemption::new(|node| view.tenants(node));
+    let mut placements = Placements { unplaced: takeovers, ..Placements::default() };
+    place_until_settled(ledger, &mut preemption, view, nodes, &mut placements);
+
+    let indexes: BTreeMap<_, _> =
+        nodes.iter().enumerate().map(|(index, candidate)| (node_name(view, candidate.node), index)).collect();
+    others.sort_by_key(turn);
+    for queued in others {
+        let replica = queued.waiting.replica;
+        let request = ledger.prepare(&queued.waiting);
+        if !queued.is_kept
+            && let Some(planned) = first_plan.remove(replica)
+            && let Some(index) = indexes.get(&planned.to).copied()
+            && ledger.can_place(&request, index)
+        {
+            preemption.assign(index, &request, ledger);
+            placements.moves.insert(replica, planned);
+            placements.placed.insert(replica, queued);
+        } else {
+            placements.unplaced.push(queued);
         }
-        has_preempted = placements.preempted.len() > before;
     }
-    (placements, has_preempted)
+    place_until_settled(ledger, &mut preemption, view, nodes, &mut placements);
+    placements
 }
 
 /// Tries the unplaced replicas until no more of them find a node. They preempt only once nothing else fits.

@@ -7,7 +7,7 @@ use super::copy_reports::{GROUP, arm, lose_with_voters, mounting, with_standby_i
 use super::failures::with_engines;
 use super::*;
 use crate::claims::round::Attempt;
-use crate::claims::scheduler::Scheduler;
+use crate::claims::takeover_room::Takeovers;
 use crate::query::ask::{Change, Supposed, list_critical_nodes, suppose};
 use crate::view::{InForce, View};
 
@@ -204,13 +204,13 @@ fn standby_declines_only_replicas_that_leave_its_takeover_no_room() {
     let (mut armed, ..) = with_standby_in(&cluster);
     arm(&mut armed);
     let mut view = view_of(&cluster, 1).clone();
-    view.copies.successions.set(GROUP, Some(armed.successions()[&GROUP].clone()));
+    view.copies.successions.set(GROUP, Some(armed.successions()[&GROUP].clone().into()));
 
     let replica = ReplicaKey { service: key("web"), slot: Slot::Number(1) };
     let declines = |view: &View, cpu_milli| {
         let current = InForce { service: sized(cpu_milli, 0).into(), ..view.services()[&key("web")].clone() };
         let attempt = Attempt { replica: replica.clone(), current, victims: Vec::new(), replaces: Vec::new() };
-        Scheduler::default().keeps_room_from(view, &attempt, cluster.now)
+        Takeovers::find(view).conflicts_with(view, &attempt)
     };
     assert!(!declines(&view, 400), "the home is up");
 
