@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, Cron, DeviceGroup, DeviceRequest, ExtraCapacity, HealthCheck, Job, Mode,
-    Prefer, Probe, RestartCondition, RolloutPolicy, Service, ServiceName, Skew, StackName, Taint, UpdateOrder,
-    UpdatePolicy, Workload,
+    Prefer, Probe, RefusalReason, ReplicaKey, RestartCondition, RolloutPolicy, Service, ServiceName, Skew, Slot,
+    StackName, Taint, UpdateOrder, UpdatePolicy, Workload,
 };
 use dunlin_gossip::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::query::ask::{self, Change};
 use crate::query::{self, ServiceRow};
 use crate::tests::stories::cluster::{Cluster, key, service, stack};
 use crate::tests::stories::{order, written};
+use crate::view::refusal::RefusalView;
 
 fn name(text: &str) -> ServiceName {
     ServiceName::new(text).expect("a name")
@@ -923,6 +924,27 @@ fn lost_replica_without_room_blocks_no_update_of_higher_slots() {
         running.map(|spec| (spec.replica.slot.to_string(), spec.environment.contains_key("A"))).collect();
     running.sort();
     assert_eq!(running, [("1".to_string(), true), ("3".to_string(), true)], "{}", cluster.describe());
+}
+
+#[test]
+fn plan_waits_for_a_lost_replica_that_a_node_has_refused() {
+    let mut cluster = Cluster::new(3);
+    cluster.deploy(0, &[("web", sized(3, 0, 600))]);
+    cluster.until("each host has one", 5, |f| f.is_up("web", 3));
+    let second = cluster.placed("web")[1].1;
+    cluster.kill(second);
+    cluster.run(Duration::from_secs(30));
+
+    let mut view = cluster.hosts[(second + 1) % 3].node.as_ref().expect("it runs").view().clone();
+    let revision = view.services()[&key("web")].revision;
+    let refusal = RefusalView { revision, reason: RefusalReason::RestartsExhausted, holder: None, until: cluster.now };
+    view.set_refusal(view.me(), &ReplicaKey { service: key("web"), slot: Slot::Number(2) }, Some(refusal));
+
+    let mut newer = sized(3, 0, 600);
+    newer.spec.environment.insert("A".into(), "1".into());
+    let planned = ask::plan(&view, &[], &stack(), &file(&[("web", newer)]), &BTreeMap::new()).expect("a plan");
+    let actions: Vec<_> = planned.changes.iter().map(|change| change.action.as_str()).collect();
+    assert_eq!(actions, ["replace", "wait", "stay"], "{planned:#?}");
 }
 
 #[test]

@@ -171,6 +171,23 @@ fn start_first_update_does_not_wait_for_unhealthy_replica() {
 }
 
 #[test]
+fn start_first_update_with_fixed_port_keeps_last_ready_replica_beside_lost_host() {
+    let policy = update(UpdatePolicy { order: UpdateOrder::StartFirst, ..UpdatePolicy::default() });
+    let of = |number| {
+        let mut service = version(2, number);
+        service.spec.reservation.cpu_milli = 100;
+        service.spec.ports[0].published = Some(8080);
+        service
+    };
+    let (mut cluster, owners) = start(3, of("1"), policy);
+    break_spares(&mut cluster);
+    cluster.kill(owners[1]);
+    cluster.until("it is down", 20, |f| member(f, owners[0], owners[1]) == Some(MemberState::Down));
+    cluster.deploy_with(owners[0], &[("web", of("2"))], policy);
+    assert_eq!(watch(&mut cluster, 20), 1, "{}", cluster.describe());
+}
+
+#[test]
 fn slot_that_fits_nowhere_blocks_no_update() {
     for slot in [0, 2] {
         let (mut cluster, owners) = start(3, version(3, "1"), RolloutPolicy::default());
