@@ -3,6 +3,8 @@
 //!
 //! A slot is down if none of its processes serves, by the ground truth. A node cannot know of a death before its peers
 //! report or suspect it, so the slot must also lack a ready claim on a live member in that node's view.
+//!
+//! A rebalancing must also never stop a ready replica for a successor that has not been ready.
 
 use dunlin_core::Node;
 use dunlin_core::contract::{ClaimEvent, Event, EventReason};
@@ -33,6 +35,12 @@ pub(crate) fn check(world: &mut World, no: HostNo, event: &Event) {
     let (EventReason::Claim(ClaimEvent::GivenUp { detail }), Some(replica)) = (&event.reason, &event.replica) else {
         return;
     };
+    if is_relieved_early(world, &world.hosts[no as usize], replica) {
+        let events = world.truth.last_events(replica);
+        let text = format!("host {no} stops the ready {replica} ({detail}) before its successor was ready; {events}");
+        world.violation("p17-ready-replicas", Subjects::of_replica(replica, [no]), text);
+        return;
+    }
     let Some(down) = find_excess(world, &world.hosts[no as usize], replica) else { return };
 
     let Some(first) = down.first() else { return };
@@ -43,6 +51,18 @@ pub(crate) fn check(world: &mut World, no: HostNo, event: &Event) {
         down.len()
     );
     world.violation("p17-ready-replicas", Subjects::of_replica(replica, [no]), text);
+}
+
+/// True if a host has given a ready replica up to a rebalancing whose claim counts as having been ready, and was not.
+/// A successor that has failed since is excused: a fault has caused that, and duplicate claims ignore current health.
+fn is_relieved_early(world: &World, host: &Host, replica: &ReplicaKey) -> bool {
+    let Some(node) = host.node.get() else { return false };
+    node.view().of_replica(replica).any(|(_, id, successor)| {
+        let Some(from) = successor.relieves.as_ref().filter(|from| from.node == host.id) else { return false };
+        let has_run = successor.ready || successor.restarts > 0 || world.truth.ever_ready.contains(&id);
+        let is_starting = matches!(successor.phase, Phase::Pending | Phase::Starting | Phase::Running);
+        successor.ready_once && is_starting && !has_run && world.truth.is_ready(replica, from.alloc)
+    })
 }
 
 /// The other slots that are down, if they leave no place for the stop of a replica that a host has just given up.
@@ -96,7 +116,9 @@ fn find_cause(node: &Node, id: AllocId, claim: &Allocation, current: &InForce) -
     for (on, _, other) in view.of_replica(&claim.replica).filter(|(on, _, it)| it.phase.is_live() && view.is_up(*on)) {
         let relieves = other.relieves.as_ref().is_some_and(|from| from.alloc == id);
         let is_duplicate = (other.revision != current.revision) == is_old && view.is_leaving(on, other) == is_leaving;
-        if other.ready_once || (is_duplicate && !relieves) {
+        let is_ready = other.ready && node_view::member(node, on) != Some(MemberState::Suspect);
+        // Only duplicate claims go by past readiness. An update or a drain must look at the successor's present state.
+        if is_ready || (is_duplicate && (other.ready_once || !relieves)) {
             return None;
         }
         if relieves {
@@ -111,11 +133,15 @@ fn is_forced(world: &World, host: &Host, node: &Node, replica: &ReplicaKey, curr
     let wall = host.clock.wall(world.now);
     let is_overdue = node_view::drained_until(node, host.id).is_some_and(|until| until <= wall);
     let is_drained_global = matches!(replica.slot, Slot::Node(_)) && node_view::is_drained(node, host.id);
+    let is_leaving_with_data = expected::has_data(&current.service)
+        && (node_view::is_drained(node, host.id)
+            || node.view().faults_of(host.id).next().is_some()
+            || node.view().find_data_home(replica, &current.service.spec) != Some(host.id));
     let mut refusals = node.view().refusals(replica);
     is_overdue
         || is_drained_global
         || current.service.spec.stops_for_jobs
-        || expected::has_data(&current.service)
+        || is_leaving_with_data
         || node_view::is_banned(node, replica, host.id).is_some()
         || refusals.any(|(by, refusal)| by == host.id && matches!(refusal.reason, RefusalReason::Preempted(_)))
 }

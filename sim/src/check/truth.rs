@@ -171,6 +171,8 @@ pub(crate) struct Truth {
     pub(crate) figures: Figures,
     /// Hosts that came back or accept work again, with the times at which each took a replica to rebalance.
     pub(crate) arrivals: BTreeMap<HostNo, Vec<Nanos>>,
+    /// The allocations that have had a ready process.
+    pub(crate) ever_ready: BTreeSet<AllocId>,
     used: BTreeMap<HostNo, Resources>,
     double: BTreeMap<(ReplicaKey, u64), Nanos>,
     lost: BTreeMap<ReplicaKey, Nanos>,
@@ -294,6 +296,7 @@ impl Truth {
         let runs = self.runs.get_mut(replica);
         let Some(run) = runs.and_then(|runs| runs.iter_mut().find(|r| r.alloc == alloc)) else { return };
         run.ready = true;
+        self.ever_ready.insert(alloc);
         let host = run.host;
         let version = run.version;
         self.end_failover(at, replica);

@@ -86,7 +86,8 @@ impl View {
     }
 
     /// The node that has the data of a replica, and so is the only one that can run it.
-    pub(crate) fn find_data_home(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
+    #[must_use]
+    pub fn find_data_home(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
         let mut homes = placement::required_volumes(replica, spec).filter_map(|name| self.volumes.get(&name));
         homes.find(|home| !home.vacant).map(|home| home.node)
     }

@@ -31,6 +31,17 @@ stories! {
             .settle("80s", [])
     }
 
+    /// The story sets no limit on gaps, so a promise has to notice that the old instance stops too early.
+    rebalancing_keeps_the_promise_of_ready_replicas fails_with RelievedAtOnce {
+        Story::cluster(4)
+            .start(Start::Running)
+            .rebalance(60)
+            .service("{name: web, replicas: 8, cpu-milli: 1000, ready: 3s, stop: 1s}")
+            .at("5s").crash(Crash::Hosts, [1])
+            .at("10s").restart(DiskState::Lost, [1])
+            .settle("80s", [])
+    }
+
     /// A new host crashes while it starts the first replica that it took. The old instance must be unaffected.
     crash_during_rebalancing_causes_no_gap fails_with RelievedAtOnce {
         Story::cluster(4)
