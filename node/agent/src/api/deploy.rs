@@ -141,11 +141,11 @@ impl Proposal {
         Ok(plan)
     }
 
-    /// Returns the notes of a deploy that may go on. The cluster can change during the forecast, so the checks run
+    /// Returns the plan of a deploy that may go on. The cluster can change during the forecast, so the checks run
     /// again after it.
-    async fn approve(self: &Arc<Self>, context: &Context) -> Result<Vec<String>, Rejection> {
+    async fn approve(self: &Arc<Self>, context: &Context) -> Result<Planned, Rejection> {
         let before = self.read_homes(context).await?;
-        let notes = self.forecast(context, &context.deploy_forecaster).await?.notes;
+        let plan = self.forecast(context, &context.deploy_forecaster).await?;
         self.check(context).await?;
 
         // A concurrent deploy may have recorded the same homes.
@@ -156,7 +156,7 @@ impl Proposal {
                 return Err(AgentRejection::Interrupted { error: format!("the host of {volume} has changed") }.into());
             }
         }
-        Ok(notes)
+        Ok(plan)
     }
 
     /// The present homes of the data whose homes the deploy would write.
@@ -233,7 +233,7 @@ async fn run_service(mut call: ApiCall<RunService>) -> Result<WrittenBody, Rejec
 }
 
 async fn submit_deploy(context: &Context, by: &Caller, prepared: Prepared) -> Result<WrittenBody, Rejection> {
-    let Prepared { body, findings, restarts } = prepared;
+    let Prepared { body, findings, forecast_warnings, restarts } = prepared;
     let DeployBody { stack, services, policies, waves, options, ack, timeout_ms, .. } = body;
     let stack = deployable_stack(&stack)?;
     let changed = definitions::find_changed(context, &stack, &services, &policies).await?;
@@ -241,13 +241,19 @@ async fn submit_deploy(context: &Context, by: &Caller, prepared: Prepared) -> Re
         Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
     let mut written = context.submit(by, request).await?;
     originals::restart(context, by, restarts, timeout_ms, &mut written).await;
-    Ok(WrittenBody { changed, ..findings.add_to(context, by, written).await })
+
+    let mut written = findings.add_to(context, by, written).await;
+    let known: BTreeSet<String> = written.warnings.iter().cloned().collect();
+    written.warnings.extend(forecast_warnings.into_iter().filter(|warning| !known.contains(warning)));
+    Ok(WrittenBody { changed, ..written })
 }
 
 /// A deploy that is ready to be written.
 struct Prepared {
     body: DeployBody,
     findings: Findings,
+    /// The warnings of the plan, if the deploy may be too large for the core to place.
+    forecast_warnings: Vec<String>,
     /// The services that have to restart afterwards, because they mount another original.
     restarts: BTreeSet<ServiceKey>,
 }
@@ -306,13 +312,21 @@ async fn prepare(
     let image_notes = approve_uploads(context, &stack, &decided, &files, kept).await?;
     let protection_notes = decide_protection(context, &stack, &decided, options).await?;
     let mut notes: Vec<String> = decided.remarks().collect();
-    if !decided.homes.is_empty() || !decided.detached.is_empty() || ask::may_have_notes(&stack, &decided.services) {
+    let mut forecast_warnings = Vec::new();
+    let nodes = context.handle.read(|node| node.view().nodes().len()).await?;
+    let is_large = ask::needs_own_forecast(nodes, &decided.services);
+    let changes_homes = !decided.homes.is_empty() || !decided.detached.is_empty();
+    if is_large || changes_homes || ask::may_have_notes(&stack, &decided.services) {
         // A deploy that the core would refuse must change no homes.
         let stack = stack.clone();
         let decided = decided.clone();
         let policies = policies.clone();
         let options = options.clone();
-        notes = Arc::new(Proposal { stack, decided, policies, options, moving_in: None }).approve(context).await?;
+        let plan = Arc::new(Proposal { stack, decided, policies, options, moving_in: None }).approve(context).await?;
+        notes = plan.notes;
+        if is_large {
+            forecast_warnings = plan.warnings;
+        }
     }
     notes.extend(files.notes);
     notes.extend(protection_notes);
@@ -337,7 +351,7 @@ async fn prepare(
         unnamed.retain(|row| only.iter().any(|name| row.service == format!("{stack}/{name}")));
     }
     let findings = Findings { data_warnings, warnings, notes, unnamed, secrets: matched };
-    Ok(Prepared { body, findings, restarts: files.restarts })
+    Ok(Prepared { body, findings, forecast_warnings, restarts: files.restarts })
 }
 
 /// Moves the relative paths of the role `deploy` into their stack's folder, and checks the deploy before any node is

@@ -21,12 +21,13 @@ mod visitors;
 mod whatif;
 
 pub use data_loss::{CopyFigures, DataAction, DataChange};
-pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
+pub(crate) use plan::{deploy_warnings, warnings_of};
 pub use survival::{Risk, Survival, list_critical_nodes};
 pub use together::may_have_notes;
 pub use uplinks::list_critical_uplinks;
 pub use urls::{AddressMove, UrlChange};
 pub use whatif::{Change, Supposed, suppose};
 
+pub use crate::projection::budget::needs_own_forecast;
 pub use crate::projection::{Headroom, Move, ReplicaAction};

@@ -25,7 +25,7 @@ use crate::network::{self, cluster_ports};
 use crate::nodes::drain::max_parallel_moves;
 use crate::projection::turns::{StopFirstQueue, queue_kept, replace_in_place};
 use crate::projection::{
-    Placements, QueuedReplica, empty_ledger, headroom, place_all, refusals, take_leaseless, untaken, waiting,
+    Placements, QueuedReplica, budget, empty_ledger, headroom, place_all, refusals, take_leaseless, untaken, waiting,
 };
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
@@ -66,10 +66,56 @@ pub fn plan(
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
 ) -> Result<Planned, Rejection> {
+    let deploy = check_deploy(view, stack, services, policies)?;
+    let open = untaken(&deploy.after);
+    Ok(place_deploy(view, voters, stack, policies, deploy, open))
+}
+
+/// Checks a deploy in the agent's loop, and returns the warnings of its [`plan`]. A deploy that is too large for the
+/// [`budget`] gets only those that need no placement.
+pub(crate) fn deploy_warnings(
+    view: &View,
+    voters: &[NodeId],
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+    policies: &BTreeMap<ServiceName, RolloutPolicy>,
+) -> Result<Vec<String>, Rejection> {
+    let deploy = check_deploy(view, stack, services, policies)?;
+    let Some(open) = deploy.select_open(stack) else { return Ok(deploy.warnings) };
+    Ok(place_deploy(view, voters, stack, policies, deploy, open).warnings)
+}
+
+/// A deploy that would not be refused, before any of its replicas is placed.
+struct CheckedDeploy {
+    /// The services, with their cluster ports resolved.
+    services: BTreeMap<ServiceName, Service>,
+    /// The view with these services, and without the claims that stop immediately.
+    after: View,
+    claims: ExistingClaims,
+    warnings: Vec<String>,
+}
+
+impl CheckedDeploy {
+    /// The replicas without an owner that the loop places. None if the deploy is too large for the loop.
+    fn select_open(&self, stack: &StackName) -> Option<BTreeMap<ReplicaKey, InForce>> {
+        budget::select_open(&self.after, stack, self.claims.beside.keys().chain(self.claims.old.keys()))
+    }
+}
+
+fn update_policy(policies: &BTreeMap<ServiceName, RolloutPolicy>, key: &ServiceKey) -> UpdatePolicy {
+    policies.get(&key.service).map(|policy| policy.update).unwrap_or_default()
+}
+
+fn check_deploy(
+    view: &View,
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+    policies: &BTreeMap<ServiceName, RolloutPolicy>,
+) -> Result<CheckedDeploy, Rejection> {
     validate::cluster_size::check_stack(view, stack, services)?;
-    let mut services = services.clone();
-    cluster_ports::resolve(view, stack, &mut services);
-    let services = &services;
+    let mut resolved = services.clone();
+    cluster_ports::resolve(view, stack, &mut resolved);
+    let services = &resolved;
     validate::check(stack, services)?;
     let nodes = view.candidates();
     let mut warnings = Vec::new();
@@ -92,12 +138,24 @@ pub fn plan(
         after.suppose(key, service.clone().map(|service| as_deployed(view, key, service)));
     }
     warnings.extend(crate::http::routes::check_deploy(view, &after, stack)?);
-    let update = |key: &ServiceKey| policies.get(&key.service).map(|policy| policy.update).unwrap_or_default();
-    let ExistingClaims { keep, mut changes, before, beside, mut old } =
-        classify_claims(view, &mut after, new.keys(), update);
+    let claims = classify_claims(view, &mut after, new.keys(), |key| update_policy(policies, key));
+    Ok(CheckedDeploy { services: resolved, after, claims, warnings })
+}
+
+/// Places the replicas that a deploy updates, and those in `open`, which have no owner.
+fn place_deploy(
+    view: &View,
+    voters: &[NodeId],
+    stack: &StackName,
+    policies: &BTreeMap<ServiceName, RolloutPolicy>,
+    deploy: CheckedDeploy,
+    mut open: BTreeMap<ReplicaKey, InForce>,
+) -> Planned {
+    let CheckedDeploy { services, after, claims, mut warnings } = deploy;
+    let services = &services;
+    let ExistingClaims { keep, mut changes, before, beside, mut old } = claims;
     let from = |replica: &ReplicaKey| before.get(replica).copied();
     let is_others = |replica: &ReplicaKey| replica.service.stack != *stack;
-    let mut open = untaken(&after);
     // This deploy does nothing for a replica of another stack that waits for its dependencies.
     open.retain(|replica, _| !is_others(replica) || after.unmet_dependency(&replica.service).is_none());
     for open in [&mut open, &mut old] {
@@ -108,7 +166,7 @@ pub fn plan(
     let mix = after.mix();
     let mut ledger = empty_ledger(&candidates, &mix);
     let mut preemption = Preemption::new(|node| after.tenants(node));
-    let together = |key: &ServiceKey| max_parallel_moves(&update(key));
+    let together = |key: &ServiceKey| max_parallel_moves(&update_policy(policies, key));
     let mut queued = queue_kept(&waiting(&beside, &refused_beside), together, from);
     let rolling = StopFirstQueue::new(&waiting(&old, &refused_old), &open, together, from);
     let mut moves = BTreeMap::new();
@@ -140,15 +198,7 @@ pub fn plan(
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
     warnings.extend(together::warnings(&after, stack));
     let notes = together::notes(&after, stack, &changes);
-    Ok(Planned {
-        keep,
-        waiting,
-        headroom: headroom(&candidates, &ledger),
-        changes,
-        warnings,
-        notes,
-        changed: Vec::new(),
-    })
+    Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings, notes, changed: Vec::new() }
 }
 
 /// Checks a stack to which the service `key` was added, and returns only the warnings about that service.
@@ -158,12 +208,16 @@ pub(crate) fn warnings_of(
     key: &ServiceKey,
     services: &BTreeMap<ServiceName, Service>,
 ) -> Result<Vec<String>, Rejection> {
-    let mut changes = plan(view, voters, &key.stack, services, &BTreeMap::new())?.changes;
+    let policies = BTreeMap::new();
+    let deploy = check_deploy(view, &key.stack, services, &policies)?;
     let Some(service) = services.get(&key.service) else { return Ok(Vec::new()) };
+    let mut warnings = validate::warnings(key, service, &view.candidates());
+    let Some(open) = deploy.select_open(&key.stack) else { return Ok(warnings) };
+
+    let mut changes = place_deploy(view, voters, &key.stack, &policies, deploy, open).changes;
     let name = key.to_string();
     let only = [(key.service.clone(), service.clone())].collect_map();
     changes.retain(|change| service_of(change) == name);
-    let mut warnings = validate::warnings(key, service, &view.candidates());
     warnings.extend(unplaced_warnings(&changes, &key.stack, &only));
     warnings.extend(ports::warnings(view, &key.stack, &only, &changes));
     Ok(warnings)

@@ -3,6 +3,7 @@
 //! A projection runs the real placement functions on a copy of the view, so nodes with equal views give equal answers.
 //! Forecasts show it to users, and a move of data checks with it that its services will find a place.
 
+pub(crate) mod budget;
 pub(crate) mod misses;
 pub(crate) mod moves;
 pub(crate) mod turns;
@@ -84,21 +85,24 @@ pub struct Headroom {
 
 /// The replicas that should run and have no owner. The result does not depend on which node computes it.
 pub(crate) fn untaken(view: &View) -> BTreeMap<ReplicaKey, InForce> {
-    let mut open = BTreeMap::new();
-    let candidates = view.candidates();
-    for (key, current) in view.services() {
-        let replica = |slot| ReplicaKey { service: key.clone(), slot };
+    iter_untaken(view, |_| true).collect_map()
+}
+
+/// The replicas of [`untaken`] that belong to the selected services.
+fn iter_untaken(view: &View, is_selected: impl Fn(&ServiceKey) -> bool) -> impl Iterator<Item = (ReplicaKey, InForce)> {
+    let nodes: Vec<NodeId> = view.candidates().iter().map(|candidate| candidate.node).collect();
+    let selected = view.services().iter().filter(move |(key, _)| is_selected(key));
+    selected.flat_map(move |(key, current)| {
         let slots: Vec<Slot> = match current.service.mode {
-            mode if mode.is_global() => candidates.iter().map(|candidate| Slot::Node(candidate.node)).collect(),
+            mode if mode.is_global() => nodes.iter().copied().map(Slot::Node).collect(),
             mode if mode.cron().is_some() => view.open_runs(key).collect(),
             mode => (1..=mode.count().unwrap_or(0)).map(Slot::Number).collect(),
         };
-        let is_open =
-            |replica: &ReplicaKey| !view.is_taken(replica, current.revision) && view.is_open_slot(replica, current);
-        let waiting = slots.into_iter().map(replica).filter(is_open);
-        open.extend(waiting.map(|replica| (replica, current.clone())));
-    }
-    open
+        let replicas = slots.into_iter().map(move |slot| ReplicaKey { service: key.clone(), slot });
+        replicas
+            .filter(move |replica| !view.is_taken(replica, current.revision) && view.is_open_slot(replica, current))
+            .map(move |replica| (replica, current.clone()))
+    })
 }
 
 /// Sets each lost replica to its previous revision if the rollout has not reached its slot yet. A real takeover does

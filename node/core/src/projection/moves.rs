@@ -16,6 +16,7 @@ use dunlin_gossip::model::{AllocId, Allocation, ReplicaKey, ServiceKey};
 use dunlin_placement::preempt::{Preemption, Tenant};
 use dunlin_placement::{Candidate, PlanLedger, WaitingReplica};
 
+use super::budget::{has_few_waiting, untaken_of};
 use super::turns::{StopFirstQueue, queue_kept};
 use super::{
     Headroom, Move, Placements, QueuedReplica, ReplicaAction, empty_ledger, headroom, keep_old_revisions, place_all,
@@ -24,7 +25,7 @@ use super::{
 use crate::claims::rebalance::plan_moves;
 use crate::nodes::drain::max_parallel_moves;
 use crate::text::{node_name, replica_text};
-use crate::view::View;
+use crate::view::{InForce, View};
 
 /// The most passes over the replicas that have found no node. Each link in a chain of affinities can need one.
 const MAX_PASSES: usize = 12;
@@ -49,9 +50,29 @@ pub(crate) fn predict_moves(
     leaving: &[Claimed],
     added: Vec<NodeId>,
 ) -> Projection {
+    project(view, after, voters, leaving, added, untaken)
+}
+
+/// Places the replicas of some services that lose their owner. The waiting replicas of other services compete for room
+/// only if they are few, so that this can run in the agent's loop.
+pub(crate) fn predict_moves_of(view: &View, after: &View, services: &BTreeSet<ServiceKey>) -> Vec<Move> {
+    if has_few_waiting(view) {
+        return predict_moves(view, after, &[], &[], Vec::new()).moves;
+    }
+    project(view, after, &[], &[], Vec::new(), |view| untaken_of(view, services)).moves
+}
+
+fn project(
+    view: &View,
+    after: &View,
+    voters: &[NodeId],
+    leaving: &[Claimed],
+    added: Vec<NodeId>,
+    list_untaken: impl Fn(&View) -> BTreeMap<ReplicaKey, InForce>,
+) -> Projection {
     let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect_set();
-    let waited = untaken(view);
-    let mut open = untaken(after);
+    let waited = list_untaken(view);
+    let mut open = list_untaken(after);
     let has_waited = |replica: &ReplicaKey| waited.contains_key(replica);
     // A replica that waits for its dependencies does not start because a node has changed.
     open.retain(|replica, _| !has_waited(replica) || after.unmet_dependency(&replica.service).is_none());

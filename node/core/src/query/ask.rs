@@ -28,7 +28,7 @@ use crate::contract::{Rejection, ServiceRejection};
 use crate::engine::Node;
 pub use crate::forecast::{
     AddressMove, Change, CopyFigures, DataAction, DataChange, Headroom, Move, Planned, ReplicaAction, Risk, Supposed,
-    Survival, UrlChange, list_critical_nodes, list_critical_uplinks, may_have_notes, plan, suppose,
+    Survival, UrlChange, list_critical_nodes, list_critical_uplinks, may_have_notes, needs_own_forecast, plan, suppose,
 };
 use crate::projection::misses::{describe_data_home, describe_host_tie, describe_misfit};
 use crate::projection::{due, empty_ledger, index_of, refusal_text, untaken};

@@ -387,7 +387,7 @@ impl Node {
         let services = &services;
         let removals = self.check_replacement(stack, services, options)?;
         let view = self.view.clone().with_origin(stack, options);
-        let mut warnings = forecast::plan(&view, &self.voters().voters, stack, services, policies)?.warnings;
+        let mut warnings = forecast::deploy_warnings(&view, &self.voters().voters, stack, services, policies)?;
         lease::admit::check(stack, services)?;
         validate::naming(stack, services)?;
         validate::order(stack, services, |_| true)?;

@@ -102,7 +102,7 @@ impl Node {
             *service = all.get(name).unwrap_or(service).clone();
         }
         let view = self.view.clone().with_origin(stack, options);
-        let mut warnings = forecast::plan(&view, &self.voters().voters, stack, &all, policies)?.warnings;
+        let mut warnings = forecast::deploy_warnings(&view, &self.voters().voters, stack, &all, policies)?;
         lease::admit::check(stack, &all)?;
         validate::naming(stack, &services)?;
         // After `up --no-deps`, a dependency may not be deployed. It holds nothing up.

@@ -11,7 +11,7 @@ use dunlin_placement::{Candidate, Room, WaitingReplica};
 
 use crate::data::deploy::host_paths::list_written;
 use crate::projection::misses::describe_misfit;
-use crate::projection::moves::predict_moves;
+use crate::projection::moves::predict_moves_of;
 use crate::view::View;
 use crate::view::mounts::is_within;
 use crate::view::moves::{DataSet, are_nested};
@@ -82,7 +82,7 @@ pub(crate) fn find_obstacle(view: &View, set: &DataSet, to: NodeId) -> Option<St
     for (node, id, _) in set.services.iter().flat_map(|key| view.of_service(key)) {
         after.set_allocation(node, id, None);
     }
-    let changes = predict_moves(view, &after, &[], &[], Vec::new()).moves;
+    let changes = predict_moves_of(view, &after, &set.services);
     let waiting = changes.into_iter().find(|change| change.lacks_place())?;
     Some(format!("{} would have no node: {}", waiting.replica, waiting.why.join("; ")))
 }

@@ -23,6 +23,7 @@ mod failover_races;
 mod failures;
 mod fed_cluster;
 mod fetches;
+mod forecast_budget;
 mod forecasts;
 mod half_dead;
 mod holddown;
