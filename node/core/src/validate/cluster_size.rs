@@ -1,5 +1,5 @@
-//! Limits the replicas, ports and routes of a whole cluster. Each node works on all of them, also on a replica that
-//! fits nowhere, so the limits of a service and of a stack do not bound its work.
+//! Limits the replicas, ports, routes and bytes of a whole cluster. Each node works on all of them, also on a replica
+//! that fits nowhere, so the limits of a service and of a stack do not bound its work.
 //!
 //! Only requests are refused, and only those that add something. Records from other nodes are always merged.
 
@@ -11,6 +11,7 @@ use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use crate::contract::StackRejection;
 use crate::snapshot::{Batch, Snapshot};
+use crate::text;
 use crate::view::{Footprint, View, service_key};
 
 /// The replicas that every cluster may have: those of two services of the largest size. It may have as many ports.
@@ -26,6 +27,13 @@ const MAX_CLUSTER_ROUTES: u64 = 5_000;
 const MAX_CLUSTER_PATTERNS: u64 = 100;
 /// The most replicas that a deploy may give one stack. Its forecast tries each on every node, and cannot be cancelled.
 const MAX_STACK_REPLICAS: u64 = 20_000;
+/// The bytes of specifications that every cluster may have. Each node holds them twice, as records and decoded, and
+/// a node that joins copies them. Both also apply to the ten kept revisions of each service.
+const MIN_CLUSTER_BYTES: u64 = 32 << 20;
+/// The bytes that a large cluster may have for each node. A service of a public Compose file has about 700, as JSON.
+const BYTES_PER_NODE: u64 = 64 << 10;
+/// A request that adds at most this many bytes, as any single service does, may exceed the limit by a tenth.
+const SMALL_GROWTH_BYTES: u64 = 128 << 10;
 
 /// The effect of a request on one service.
 struct Resize {
@@ -101,6 +109,20 @@ fn check_limits(
     let patterns = Totals { before: present.patterns, after: future.patterns };
     if patterns.exceeds(MAX_CLUSTER_PATTERNS) {
         return Err(StackRejection::TooManyPatterns { total: patterns.after, limit: MAX_CLUSTER_PATTERNS });
+    }
+
+    let bytes = Totals { before: present.bytes, after: future.bytes };
+    let limit = MIN_CLUSTER_BYTES.max(BYTES_PER_NODE * nodes);
+    let reserve = if bytes.after <= bytes.before + SMALL_GROWTH_BYTES { limit / 10 } else { 0 };
+    if bytes.exceeds(limit + reserve)
+        && let Some((key, size)) = find_largest(view, resizes, |it| it.bytes)
+    {
+        return Err(StackRejection::ServicesTooLarge {
+            key,
+            size: text::bytes(size),
+            total: text::bytes(bytes.after),
+            limit: text::bytes(limit),
+        });
     }
     Ok(())
 }
@@ -203,4 +225,37 @@ pub(crate) fn check_batch(cluster: Snapshot<'_>, batch: &Batch) -> Result<(), St
     check_limits(view, present, &resizes, |key| {
         [RecordId::service(key), RecordId::staged(key)].iter().find_map(|id| decode((*written.get(id)?)?))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_gossip::id::NodeId;
+
+    use super::*;
+
+    /// True if one service may change its size like this, in a cluster whose services have `total` bytes.
+    fn allows(total: u64, before: u64, after: u64) -> bool {
+        let footprint = |bytes| {
+            let mut footprint = Footprint::default();
+            footprint.bytes = bytes;
+            footprint
+        };
+        let key = ServiceKey::parse("shop/web").expect("a service");
+        let resize = Resize { key, before: footprint(before), after: footprint(after) };
+        check_limits(&View::new(NodeId([1; 16])), footprint(total), &[resize], |_| None).is_ok()
+    }
+
+    #[test]
+    fn only_a_small_request_may_exceed_the_limit_of_bytes() {
+        assert!(allows(MIN_CLUSTER_BYTES, 0, SMALL_GROWTH_BYTES));
+        assert!(!allows(MIN_CLUSTER_BYTES, 0, SMALL_GROWTH_BYTES + 1));
+    }
+
+    #[test]
+    fn cluster_beyond_its_bytes_accepts_requests_that_add_none() {
+        let total = 2 * MIN_CLUSTER_BYTES;
+        assert!(allows(total, 500, 500));
+        assert!(allows(total, 500, 0));
+        assert!(!allows(total, 500, 501));
+    }
 }

@@ -1,11 +1,13 @@
-//! Adds up the replicas, ports and routes of all services, for the limits on the size of a cluster.
+//! Adds up the replicas, ports, routes and bytes of all services, for the limits on the size of a cluster.
 
 use dunlin_gossip::limits::MAX_REPLICAS;
 use dunlin_gossip::model::{ConstraintOp, Cron, MissedPolicy, Mode, Overlap, Service, ServiceKey};
+use dunlin_gossip::wire::codec;
 use dunlin_routes::Declared;
 
 use super::View;
 use super::cron::MOST_RUNS;
+use crate::revisions::without_restarts;
 
 /// The most replicas, ports and routes that some services can have without another request of a user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -17,6 +19,8 @@ pub(crate) struct Footprint {
     pub(crate) routes: u64,
     /// The constraints with a regular expression.
     pub(crate) patterns: u64,
+    /// The size of the specifications. A scale, stop, start or restart does not change it.
+    pub(crate) bytes: u64,
 }
 
 impl Footprint {
@@ -41,6 +45,7 @@ impl Footprint {
             routes: Declared::read(spec).routes.len() as u64,
             patterns: operators.filter(|op| matches!(op, ConstraintOp::Matches | ConstraintOp::MatchesNot)).count()
                 as u64,
+            bytes: codec::encode(&without_restarts(spec)).len() as u64,
         }
     }
 
@@ -69,6 +74,7 @@ impl Footprint {
             ports: operation(self.ports, other.ports),
             routes: operation(self.routes, other.routes),
             patterns: operation(self.patterns, other.patterns),
+            bytes: operation(self.bytes, other.bytes),
         }
     }
 }

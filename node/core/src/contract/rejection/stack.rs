@@ -108,6 +108,12 @@ rejections! {
                 error("the cluster would have {total} constraints with =~ or !~ and may have {limit}")
                 remedy("use a label, or 'in' with a list of values"),
         }
+        /// The definitions of all services of the cluster would be too large.
+        "services-too-large" (BadRequest) {
+            ServicesTooLarge { key: ServiceKey, size: String, total: String, limit: String } =>
+                error("the cluster's services would take {total} and may take {limit}; {key} takes {size}")
+                remedy("move large configs and files into images, or remove other services"),
+        }
         /// The path of the project directory is too long.
         "path-too-long" (BadRequest) {
             ProjectPathTooLong { limit: usize } =>

@@ -198,6 +198,20 @@ fn deploy_beyond_the_regular_expressions_of_a_cluster_is_refused() {
 }
 
 #[test]
+fn deploy_beyond_the_bytes_of_a_cluster_is_refused() {
+    let mut web = service(0);
+    web.spec.environment.insert("TEXT".into(), "x".repeat(90 << 10));
+    assert_eq!(deploy_copies(&web, 370), "services-too-large");
+}
+
+#[test]
+fn scale_and_restart_add_no_bytes() {
+    let mut restarted = service(10_000);
+    restarted.spec.restarted_ms = 1_800_000_000_000;
+    assert_eq!(Footprint::of(&restarted).bytes, Footprint::of(&service(1)).bytes);
+}
+
+#[test]
 fn project_is_limited_in_a_cluster_with_room_for_more() {
     let mut view = View::new(id(0));
     for n in 1..100 {
