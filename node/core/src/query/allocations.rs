@@ -27,23 +27,34 @@ use crate::{images, projection};
 pub fn allocations(node: &Node) -> Vec<AllocationRow> {
     let view = node.view();
     let claims = view.nodes().iter().flat_map(|(at, known)| known.allocations.iter().map(|(id, a)| (*at, *id, &**a)));
-    allocation_rows(node, claims, view.services().iter())
+    allocation_rows(node, claims, view.services().iter(), |_| true)
 }
 
 /// The rows of [`allocations`] that belong to one service. The cost does not grow with other services.
 #[must_use]
 pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<AllocationRow> {
     let view = node.view();
-    allocation_rows(node, view.of_service(service), view.services().get(service).map(|current| (service, current)))
+    let current = view.services().get(service).map(|current| (service, current));
+    allocation_rows(node, view.of_service(service), current, |key| key == service)
+}
+
+/// The rows of [`allocations`] that belong to the selected services. Another service costs only the test.
+#[must_use]
+pub fn select_allocations(node: &Node, is_selected: impl Fn(&ServiceKey) -> bool) -> Vec<AllocationRow> {
+    let view = node.view();
+    // A removed service may still have allocations.
+    let claims = view.allocated_services().filter(|key| is_selected(key)).flat_map(|key| view.of_service(key));
+    allocation_rows(node, claims, view.services().iter().filter(|(key, _)| is_selected(key)), &is_selected)
 }
 
 fn allocation_rows<'a>(
     node: &Node,
     claims: impl Iterator<Item = (NodeId, AllocId, &'a Allocation)>,
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
+    is_selected: impl Fn(&ServiceKey) -> bool,
 ) -> Vec<AllocationRow> {
     let mut rows: Vec<(ReplicaKey, AllocationRow)> = Vec::new();
-    let mut leaving = miss::leaving(node, None);
+    let mut leaving = miss::leaving_of(node, is_selected);
     for (at, id, alloc) in claims {
         rows.push((alloc.replica.clone(), allocation_row(node, at, id, alloc, leaving.remove(&(at, id)))));
     }

@@ -83,6 +83,14 @@ impl Leaving {
 
 /// For each leaving allocation, why it is still there. `only` limits the result to one service.
 pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeId, AllocId), Leaving> {
+    leaving_of(node, |key| only.is_none_or(|service| service == key))
+}
+
+/// For each leaving allocation of the selected services, why it is still there.
+pub(super) fn leaving_of(
+    node: &Node,
+    is_selected: impl Fn(&ServiceKey) -> bool,
+) -> BTreeMap<(NodeId, AllocId), Leaving> {
     let view = node.view();
     let mut told = BTreeMap::new();
     let mut turns = BTreeMap::new();
@@ -92,7 +100,7 @@ pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeI
         let Some(known) = view.nodes().get(at) else { continue };
         for (id, alloc) in &known.allocations {
             let replica = &alloc.replica;
-            let is_meant = alloc.phase.is_live() && only.is_none_or(|service| *service == replica.service);
+            let is_meant = alloc.phase.is_live() && is_selected(&replica.service);
             let Some(current) = view.wanted(replica).filter(|_| is_meant && view.is_leaving(*at, alloc)) else {
                 continue;
             };

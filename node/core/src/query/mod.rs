@@ -40,7 +40,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 pub use addresses::{AddressPortRow, AddressRow, addresses};
-pub use allocations::{allocations, allocations_of};
+pub use allocations::{allocations, allocations_of, select_allocations};
 pub use backups::{BackupTargetRow, backup_targets};
 pub use certificates::{CertificateRow, certificates};
 pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};

@@ -512,6 +512,7 @@ fn listing_of_one_service_equals_its_part_of_the_whole_listing() {
     let parts = ["huge", "none", "sum", "web"].map(|name| query::allocations_of(node, &key(name)));
     assert_eq!(parts.each_ref().map(Vec::len), [1, 0, 1, 3]);
     assert_eq!(parts.concat(), query::allocations(node));
+    assert_eq!(query::select_allocations(node, |service| *service != key("huge")), parts[1..].concat());
 }
 
 #[test]
