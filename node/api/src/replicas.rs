@@ -15,6 +15,9 @@ routes! {
     GET "/v1/allocations" ListAllocations {
         /// Only those of this `stack/service`.
         service: Option<String>,
+        /// Without `service`: only the services that one of these names means, separated by commas. A name is a
+        /// `stack`, a `service`, a `stack/service`, or one of the last two with a `.slot`.
+        matching: Option<String>,
     } -> Vec<AllocationRow>, Read, ReadersByRow;
 
     /// Ended allocations that this node has seen, newest first
@@ -72,6 +75,20 @@ routes! {
 
     /// Run a command inside an allocation; after the body's first line, both sides send frames
     POST "/v1/exec" ExecCommand(ExecBody) -> ExecFrames, Transient, Deployers, audited(true);
+}
+
+impl ListAllocations {
+    /// Asks for the services that these names of stacks, services or replicas mean, or for all if there is no name. The
+    /// caller still selects its rows, because an agent of 0.5.0 sends them all.
+    #[must_use]
+    pub fn matching(names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        /// Longer lists ask for all rows, so that the request's head stays small.
+        const MAX_BYTES: usize = 1_024;
+
+        let names: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+        let list = names.join(",");
+        Self { service: None, matching: (1..=MAX_BYTES).contains(&list.len()).then_some(list) }
+    }
 }
 
 raw_content! {

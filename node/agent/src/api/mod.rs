@@ -39,6 +39,7 @@ mod originals;
 mod registries;
 mod router;
 mod secrets;
+mod service_filter;
 mod services;
 mod tls;
 mod trust;

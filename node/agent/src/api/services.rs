@@ -25,6 +25,7 @@ use super::caller::Caller;
 use super::context::{Context, write_timeout};
 use super::definitions::describe_reversal;
 use super::router::{self, ApiCall, Router};
+use super::service_filter::ServiceFilter;
 use super::{lookup, originals};
 use crate::access::generate_bytes;
 use crate::run::call::Listing;
@@ -53,11 +54,18 @@ pub(super) fn add_routes(router: &mut Router) {
 }
 
 async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Rejection> {
-    let Some(service) = call.params.service else {
+    let ListAllocations { service, matching } = call.params;
+    if let Some(service) = service {
+        let service = read::service_key(&service)?;
+        return call.context.handle.read(move |node| answer::json(200, &query::allocations_of(node, &service))).await?;
+    }
+    let Some(matching) = matching else {
         return router::list(call.context, Listing::of::<ListAllocations>(query::allocations)).await;
     };
-    let service = read::service_key(&service)?;
-    call.context.handle.read(move |node| answer::json(200, &query::allocations_of(node, &service))).await?
+
+    let filter = ServiceFilter::parse(&matching);
+    let list = move |node: &Node| answer::json(200, &query::select_allocations(node, |key| filter.selects(key)));
+    call.context.handle.read(list).await?
 }
 
 async fn list_locations(call: ApiCall<ListLocations>) -> Result<Answer, Rejection> {

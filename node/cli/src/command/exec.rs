@@ -97,7 +97,7 @@ pub(super) fn relay(session: Session, has_terminal: bool, input: Option<Input>) 
 
 /// Finds the id of the allocation to run in. If the service has several replicas, picks one and prints its name.
 fn choose_allocation(client: &Client, what: &str) -> Result<String, Failure> {
-    let rows = client.get(ListAllocations::default())?;
+    let rows = client.get(ListAllocations::matching([what]))?;
     let matching: Vec<&AllocationRow> = rows.iter().filter(|row| matches(&row.replica, what)).collect();
     let services: BTreeSet<&str> = matching.iter().map(|row| row.service.as_str()).collect();
     let replicas: BTreeSet<&str> = matching.iter().map(|row| row.replica.as_str()).collect();

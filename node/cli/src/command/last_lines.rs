@@ -61,7 +61,7 @@ pub(super) fn show_allocations(client: &Client, mut rows: Vec<AllocationRow>) {
 /// Shows a replica if it is failing.
 pub(super) fn show_replica(client: &Client, replica: String) {
     show(client, move |client| {
-        let mut rows = fetch_current(client);
+        let mut rows = fetch_current(client, [&replica]);
         rows.retain(|row| row.replica == replica);
         find_failed(client, &rows)
     });
@@ -74,7 +74,7 @@ pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
         return;
     }
     show(client, move |client| {
-        let mut current = fetch_current(client);
+        let mut current = fetch_current(client, rollouts.iter().map(|rollout| &rollout.service));
         current.retain(|row| rollouts.iter().any(|rollout| rollout.service == row.service));
         let mut sources = find_rollout_failures(client, &rollouts, &current);
         sources.extend(current.iter().filter(|row| is_failing(row)).map(Source::from_current));
@@ -87,7 +87,7 @@ pub(super) fn show_services(client: &Client, services: BTreeSet<String>) {
     show(client, move |client| {
         let mut rollouts = client.get(ListRollouts).unwrap_or_default();
         rollouts.retain(|row| services.contains(&row.service));
-        let mut current = fetch_current(client);
+        let mut current = fetch_current(client, &services);
         current.retain(|row| services.contains(&row.service));
         let mut sources = find_rollout_failures(client, &rollouts, &current);
         sources.extend(find_failed(client, &current));
@@ -108,8 +108,8 @@ fn find_rollout_failures(client: &Client, rollouts: &[RolloutRow], current: &[Al
     rollouts.iter().flat_map(|rollout| &rollout.failures).filter_map(find).collect()
 }
 
-fn fetch_current(client: &Client) -> Vec<AllocationRow> {
-    client.get(ListAllocations::default()).unwrap_or_default()
+fn fetch_current<'a>(client: &Client, names: impl IntoIterator<Item = &'a String>) -> Vec<AllocationRow> {
+    client.get(ListAllocations::matching(names)).unwrap_or_default()
 }
 
 fn fetch_past(client: &Client) -> Vec<PastAllocationRow> {

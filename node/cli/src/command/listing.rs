@@ -148,7 +148,7 @@ fn print_stacks(rows: Vec<StackRow>) -> Result<(), Failure> {
 }
 
 pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
-    let mut document = fetch(client, ListAllocations::default(), &args.listing)?;
+    let mut document = fetch(client, ListAllocations::matching(&args.what), &args.listing)?;
     if !args.all {
         hide_replaced(&mut document);
     }

@@ -110,8 +110,8 @@ fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Fa
     let is_all = args.what.is_empty();
     let mut is_reported = false;
     let is_selected = |row: &AllocationRow, what: &str| matches(&row.replica, what);
-    let mut rows: Vec<AllocationRow> = client.at_least(args.at_least).get(ListAllocations::default())?;
-    let mut watch = Watch::new(client, &[Topic::Allocations], None);
+    let mut rows: Vec<AllocationRow> = client.at_least(args.at_least).get(ListAllocations::matching(&args.what))?;
+    let mut watch = Watch::new(client, &[Topic::Allocations], None).with_names(&args.what);
     loop {
         rows.retain(|row| is_all || args.what.iter().any(|what| is_selected(row, what)));
         for what in args.what.iter().filter(|what| !rows.iter().any(|row| is_selected(row, what))) {

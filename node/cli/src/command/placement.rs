@@ -213,7 +213,7 @@ pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {
     show(&answer, &args.listing, |answer: Explained| {
         print_explained(&answer)?;
         let service = answer.replica.rsplit_once('.').map(|(service, _)| service.to_owned());
-        let mut rows = client.get(ListAllocations { service }).unwrap_or_default();
+        let mut rows = client.get(ListAllocations { service, matching: None }).unwrap_or_default();
         rows.retain(|row| row.replica == answer.replica);
         super::wait::describe_pulls(&rows).iter().try_for_each(|pull| render::print_line(pull))?;
         super::last_lines::show_replica(client, answer.replica);

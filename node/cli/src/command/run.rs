@@ -222,7 +222,7 @@ impl<'a> JobFollower<'a> {
     /// Returns `None` if the deadline has passed, the job has never run, and no node accepts it. The cluster enforces
     /// the time limit only from the job's start.
     fn follow_to_exit(&mut self, hlc: u64, deadline: Option<Instant>) -> Result<Option<CommandResult>, Failure> {
-        let first = ListAllocations { service: Some(self.service.clone()) };
+        let first = ListAllocations { service: Some(self.service.clone()), matching: None };
         let mut rows: Vec<AllocationRow> = get_with_retry(&self.client.at_least(Some(hlc)), first)?;
         let mut watch = Watch::for_service(self.client, &self.service);
         let mut pause = POLL_INTERVAL;

@@ -165,7 +165,7 @@ pub(super) fn await_exits(client: &Client, stack: &str, within: Duration) -> Res
     let until = Instant::now() + within;
     let prefix = format!("{stack}/");
     let is_left = |row: &AllocationRow| row.service.starts_with(&prefix) && !row.is_lost();
-    while Instant::now() < until && client.get(ListAllocations::default())?.iter().any(is_left) {
+    while Instant::now() < until && client.get(ListAllocations::matching([stack]))?.iter().any(is_left) {
         sleep(RETRY_INTERVAL);
     }
     Ok(())

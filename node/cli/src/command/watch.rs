@@ -57,6 +57,8 @@ pub(super) struct Watch {
     at_least: Option<u64>,
     /// The only service whose allocations are listed.
     service: Option<String>,
+    /// The stacks, services or replicas whose allocations are listed. Empty for all.
+    names: Vec<String>,
     filter: Filter,
     shared: Option<Arc<Shared>>,
     /// The time that the listings took since the last wait.
@@ -67,7 +69,16 @@ impl Watch {
     /// Prepares to follow these topics. All rows will include the write with the stamp `at_least`.
     pub(super) fn new(client: &Client, topics: &'static [Topic], at_least: Option<u64>) -> Self {
         let filter = Arc::new(|_: &Value| true);
-        Self { client: client.clone(), topics, at_least, service: None, filter, shared: None, spent: Duration::ZERO }
+        Self {
+            client: client.clone(),
+            topics,
+            at_least,
+            service: None,
+            names: Vec::new(),
+            filter,
+            shared: None,
+            spent: Duration::ZERO,
+        }
     }
 
     /// Prepares to follow the allocations of one service.
@@ -75,6 +86,11 @@ impl Watch {
         let name = service.to_owned();
         let watch = Self::new(client, &[Topic::Allocations], None).with_filter(move |row| row["service"] == *name);
         Self { service: Some(service.to_owned()), ..watch }
+    }
+
+    /// Lets a listing leave out the allocations of other stacks and services. The stream still has them.
+    pub(super) fn with_names(self, names: &[String]) -> Self {
+        Self { names: names.to_vec(), ..self }
     }
 
     /// Lets the stream drop the other rows, to save memory. A listing still has them.
@@ -115,7 +131,11 @@ impl Watch {
             Topic::Nodes => get_with_retry(client, ListNodes.untyped()),
             Topic::Stacks => get_with_retry(client, ListStacks.untyped()),
             Topic::Services => get_with_retry(client, ListServices.untyped()),
-            Topic::Allocations => get_with_retry(client, ListAllocations { service: self.service.clone() }.untyped()),
+            Topic::Allocations => {
+                let listing =
+                    ListAllocations { service: self.service.clone(), ..ListAllocations::matching(&self.names) };
+                get_with_retry(client, listing.untyped())
+            }
             Topic::Rollouts => get_with_retry(client, ListRollouts.untyped()),
             Topic::Problems => get_with_retry(client, ListProblems.untyped()),
             Topic::Events => get_with_retry(client, ListEvents { follow: false }.untyped()),

@@ -102,7 +102,9 @@ pub(super) fn scale(client: &Client, args: &Scale) -> CommandResult {
 pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
     if !args.volumes {
         let prefix = format!("{}/", args.stack);
-        wait::warn_of_unfinished_first_starts(client, |service| service == args.stack || service.starts_with(&prefix));
+        wait::warn_of_unfinished_first_starts(client, &args.stack, |service| {
+            service == args.stack || service.starts_with(&prefix)
+        });
     }
     if args.stack.contains('/') {
         if args.volumes {

@@ -33,7 +33,7 @@ pub(super) fn list(stack: &Stack<'_>) -> Result<Vec<Container>, Failure> {
 }
 
 pub(super) fn of_services(client: &Client, services: &[ServiceRow]) -> Result<Vec<Container>, Failure> {
-    let rows = client.get(ListAllocations::default())?;
+    let rows = client.get(ListAllocations::matching(services.iter().map(|row| &row.service)))?;
     let mut services = services.to_vec();
     for service in &mut services {
         service.health_checked |= rows.iter().any(|row| row.image_check.is_some() && row.service == service.service);

@@ -63,7 +63,7 @@ pub(super) fn run(
     })?;
     follow_logs(stack, keys, args);
     wait_for_start()?;
-    let mut watch = Watch::new(stack.client, &[Topic::Allocations], None);
+    let mut watch = Watch::new(stack.client, &[Topic::Allocations], None).with_names(std::slice::from_ref(&stack.name));
     let code = loop {
         if is_interrupted() {
             stack.report("stopping; a second Ctrl-C leaves the rest running");

@@ -149,12 +149,12 @@ fn stop_together(stack: &Stack<'_>, services: &[ServiceRow], timeout: Option<u32
     if services.is_empty() {
         return Ok(());
     }
-    warn_of_unfinished_first_starts(stack.client, |service| services.iter().any(|key| key == service));
+    warn_of_unfinished_first_starts(stack.client, &stack.name, |service| services.iter().any(|key| key == service));
     let grace_ms = timeout.map(|seconds| seconds.saturating_mul(1_000));
     let body = StopBody { services, grace_ms, ack: Ack::Default, timeout_ms: WRITE_TIMEOUT_MS };
     let written = confirm(stack.client.send(StopServices, &body, WRITE_TIMEOUT)?)?;
     let until = Instant::now() + startup::DEFAULT_TIMEOUT + Duration::from_secs(timeout.unwrap_or(0).into());
-    let mut watch = Watch::new(stack.client, &[Topic::Allocations], Some(written.hlc));
+    let mut watch = Watch::new(stack.client, &[Topic::Allocations], Some(written.hlc)).with_names(&body.services);
     loop {
         let mut rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
         rows.retain(|row| body.services.contains(&row.service) && !row.has_ended());

@@ -68,7 +68,8 @@ pub(super) fn run(stack: &Stack<'_>, args: &Run) -> CommandResult {
             exit_by(signal);
         }
     })?;
-    let mut watch = Watch::new(stack.client, &[Topic::Allocations], Some(written.hlc));
+    let mut watch = Watch::new(stack.client, &[Topic::Allocations], Some(written.hlc))
+        .with_names(std::slice::from_ref(&stack.name));
     let session = connect(stack, &mut watch, &job, terminal).inspect_err(|_| remove(stack.client, &job))?;
     let input = args.session.interactive.then(|| Input::open(true));
     let code = match exec::relay(session, terminal.is_some(), input) {

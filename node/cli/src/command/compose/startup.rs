@@ -79,6 +79,7 @@ fn wait_until_started(
 ) -> Result<(), Failure> {
     let prefix = stack.key("");
     let mut watch = Watch::new(stack.client, &[Topic::Services, Topic::Rollouts, Topic::Allocations], Some(hlc))
+        .with_names(std::slice::from_ref(&stack.name))
         .with_filter(move |row| row["service"].as_str().is_none_or(|service| service.starts_with(&prefix)));
     let started = Instant::now();
     let mut unblocked_at = started;

@@ -117,7 +117,7 @@ fn send_removal(client: &Client, stack: &str) -> Result<(), Failure> {
 /// Checks that no node is about to start a container of the stack, and that none runs in this engine.
 fn check_exits(client: &Client, stack: &str) -> Result<(), Failure> {
     let prefix = format!("{stack}/");
-    let rows = client.get(ListAllocations::default())?;
+    let rows = client.get(ListAllocations::matching([stack]))?;
     if let Some(row) = rows.iter().find(|row| row.service.starts_with(&prefix) && !row.is_lost()) {
         return Err(Failure::failed(format!("{} is {} on {}", row.replica, row.phase, row.node)));
     }

@@ -95,10 +95,10 @@ impl Remarks {
 }
 
 /// Warns before services are stopped or removed whose first start has not finished. The cluster forgets such a start
-/// with its container, so no later deploy can say it.
-pub(crate) fn warn_of_unfinished_first_starts(client: &Client, is_affected: impl Fn(&str) -> bool) {
+/// with its container, so no later deploy can say it. `name` is a stack or a service that includes them all.
+pub(crate) fn warn_of_unfinished_first_starts(client: &Client, name: &str, is_affected: impl Fn(&str) -> bool) {
     // An agent that does not answer fails the stop itself, with the better message.
-    let mut rows = client.get(ListAllocations::default()).unwrap_or_default();
+    let mut rows = client.get(ListAllocations::matching([name])).unwrap_or_default();
     rows.retain(|row| is_affected(&row.service));
     let failed = list_failed_first_starts(&rows).into_iter().map(|(row, _)| row);
     for row in rows.iter().filter(|row| row.first_start).chain(failed) {
