@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use dunlin_core::query::feed::RowsByTopic;
 
-/// The most batches that are kept: at least 25 s of changes, at the highest rate.
-const MAX_BATCHES: usize = 1_024;
-/// The most rows that are kept, about 4 MiB. If a viewer has missed more, a reset costs about as much as resuming.
-const MAX_ROWS: usize = 8_192;
+/// The most memory of the kept batches. A viewer that has missed more gets a reset. Each command that waits is a
+/// viewer, so a busy agent always holds this much.
+const MAX_BYTES: usize = 1 << 20;
+/// The memory of a map with few entries. Each batch has one, and another for each of its topics.
+const MAP_BYTES: usize = 400;
+/// The memory of a row without its texts.
+const ROW_BYTES: usize = 80;
 
 /// The rows that one pass changed.
 #[derive(Debug)]
@@ -19,8 +22,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    fn count_rows(&self) -> usize {
-        self.changes.values().map(|rows| rows.len()).sum()
+    fn estimate_bytes(&self) -> usize {
+        let rows = self.changes.values().flat_map(|rows| rows.iter());
+        let row_bytes: usize = rows.map(|(key, row)| ROW_BYTES + key.len() + row.as_deref().map_or(0, str::len)).sum();
+        MAP_BYTES * (1 + self.changes.len()) + row_bytes
     }
 }
 
@@ -32,12 +37,12 @@ pub(super) struct Backlog {
     /// The number of the newest batch.
     last: u64,
     batches: VecDeque<Arc<Batch>>,
-    rows: usize,
+    bytes: usize,
 }
 
 impl Backlog {
     pub(super) const fn new(series: String) -> Self {
-        Self { series, last: 0, batches: VecDeque::new(), rows: 0 }
+        Self { series, last: 0, batches: VecDeque::new(), bytes: 0 }
     }
 
     /// The id of the newest state.
@@ -45,14 +50,14 @@ impl Backlog {
         format!("{}-{}", self.series, self.last)
     }
 
-    /// Appends a batch, and drops the oldest ones beyond the limits.
+    /// Appends a batch, and drops the oldest ones beyond the limit.
     pub(super) fn push(&mut self, changes: RowsByTopic) -> Arc<Batch> {
         self.last += 1;
         let batch = Arc::new(Batch { id: self.last_id(), changes });
-        self.rows += batch.count_rows();
+        self.bytes += batch.estimate_bytes();
         self.batches.push_back(Arc::clone(&batch));
-        while self.batches.len() > MAX_BATCHES || self.rows > MAX_ROWS {
-            self.rows -= self.batches.pop_front().map_or(self.rows, |oldest| oldest.count_rows());
+        while self.bytes > MAX_BYTES {
+            self.bytes -= self.batches.pop_front().map_or(self.bytes, |oldest| oldest.estimate_bytes());
         }
         batch
     }
@@ -71,9 +76,9 @@ mod tests {
 
     use super::*;
 
-    fn push(backlog: &mut Backlog, rows: usize) {
+    fn push(backlog: &mut Backlog, bytes: usize) {
         let mut tables = Tables::default();
-        (0..rows).for_each(|n| tables.put(Topic::Nodes, &n.to_string(), "{}"));
+        tables.put(Topic::Nodes, "key", &"x".repeat(bytes));
         backlog.push(tables.take_changes());
     }
 
@@ -95,11 +100,11 @@ mod tests {
     #[test]
     fn id_before_a_dropped_batch_cannot_resume() {
         let mut backlog = Backlog::new("a".to_owned());
-        (0..=MAX_BATCHES).for_each(|_| push(&mut backlog, 1));
+        (0..3).for_each(|_| push(&mut backlog, MAX_BYTES / 3));
         assert!(backlog.after("a-0").is_none() && backlog.after("a-1").is_some());
         let before = backlog.last_id();
-        push(&mut backlog, MAX_ROWS + 1);
+        push(&mut backlog, MAX_BYTES);
         assert!(backlog.after(&before).is_none());
-        assert_eq!(backlog.rows, 0);
+        assert_eq!(backlog.bytes, 0);
     }
 }
