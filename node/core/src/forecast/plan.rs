@@ -81,7 +81,12 @@ pub(crate) fn deploy_warnings(
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
 ) -> Result<Vec<String>, Rejection> {
     let deploy = check_deploy(view, stack, services, policies)?;
-    let Some(open) = deploy.select_open(stack) else { return Ok(deploy.warnings) };
+    let Some(open) = deploy.select_open(stack) else {
+        let CheckedDeploy { services, after, mut warnings, .. } = deploy;
+        warnings.extend(warn_of_ports(view, &after, stack, &services));
+        warnings.extend(warn_of_rollouts(view, &after, stack, &services));
+        return Ok(warnings);
+    };
     Ok(place_deploy(view, voters, stack, policies, deploy, open).warnings)
 }
 
@@ -190,15 +195,38 @@ fn place_deploy(
     let waiting = changes.iter().filter(|change| change.lacks_place()).count();
     warnings.extend(unplaced_warnings(&changes, stack, services));
     warnings.extend(ports::warnings(view, stack, services, &changes));
-    warnings.extend(crate::http::upstreams::warn_of_port_changes(view, &after, stack));
-    warnings.extend(super::urls::widened_ports(view, stack, services));
-    warnings.extend(super::urls::displaced_ports(view, &after, stack));
+    warnings.extend(warn_of_ports(view, &after, stack, services));
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
-    let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
-    warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
-    warnings.extend(together::warnings(&after, stack));
+    warnings.extend(warn_of_rollouts(view, &after, stack, services));
     let notes = together::notes(&after, stack, &changes);
     Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings, notes, changed: Vec::new() }
+}
+
+/// The warnings about ports that need no placement.
+fn warn_of_ports(
+    view: &View,
+    after: &View,
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    warnings.extend(crate::http::upstreams::warn_of_port_changes(view, after, stack));
+    warnings.extend(super::urls::widened_ports(view, stack, services));
+    warnings.extend(super::urls::displaced_ports(view, after, stack));
+    warnings
+}
+
+/// The warnings about paused rollouts, and about services that must run together.
+fn warn_of_rollouts(
+    view: &View,
+    after: &View,
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Vec<String> {
+    let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
+    let mut warnings: Vec<String> = keys.filter_map(|key| pause_warning(view, &key)).collect();
+    warnings.extend(together::warnings(after, stack));
+    warnings
 }
 
 /// Checks a stack to which the service `key` was added, and returns only the warnings about that service.
