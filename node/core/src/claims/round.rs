@@ -9,6 +9,7 @@ use core::cmp::Reverse;
 use core::iter::{Enumerate, Zip};
 
 use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Epoch, Prefer, RefusalReason, ReplicaKey, ServiceSpec, Slot, UpdateOrder};
 use dunlin_gossip::peak::HALF_LIFE;
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -32,11 +33,13 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// The input of a round from other subsystems.
 #[derive(Clone, Copy)]
-pub(crate) struct Conditions {
+pub(crate) struct Conditions<'a> {
     /// Since when this boot may claim. No ladder's steps count from an earlier time.
     pub(crate) free_since: Instant,
     /// True if enough voters are alive to grant a lease.
     pub(crate) has_majority: bool,
+    /// The members that are down, and since when.
+    pub(crate) down_since: &'a BTreeMap<NodeId, Instant>,
 }
 
 /// A replica that waits for an owner.
@@ -77,6 +80,12 @@ pub(crate) struct Round {
 }
 
 impl Round {
+    /// True if this node must not make a claim yet, because it keeps the room for a takeover.
+    pub(crate) fn keeps_room_from(&self, cluster: Snapshot<'_>, attempt: &Attempt) -> bool {
+        let Attempt { replica, current, replaces, .. } = attempt;
+        self.takeovers.conflicts_with(cluster.view, &replica.service, &current.service.spec, replaces)
+    }
+
     /// When the node at this position may claim, if the ladder began at `since`. An overloaded node first waits for the
     /// claims of the plan, and then for those of the nodes that have replaced the missing ones at the top.
     fn turn(&self, position: usize, has_rivals: bool, since: Instant) -> Instant {
@@ -120,7 +129,7 @@ impl Scheduler {
     pub(crate) fn begin_round(
         &mut self,
         cluster: Snapshot<'_>,
-        conditions: Conditions,
+        conditions: Conditions<'_>,
         now: Instant,
         wall: Wall,
     ) -> Option<Round> {
@@ -135,15 +144,20 @@ impl Scheduler {
             return None;
         }
         self.schedule.pause_planning(nodes, now);
-        let Conditions { free_since, has_majority } = conditions;
+        let Conditions { free_since, has_majority, down_since } = conditions;
         self.isolation.wait_for_suspects(cluster.gossip.roster_size(), cluster.gossip.count_suspects(), now);
         let isolated_until = self.isolated_until(cluster, now);
         let patience = self.backoff.patience(cluster.gossip.spread_lag(now), now);
         let due = self.skip_assigned(due, patience, now);
         let mut unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
-        let takeovers = if has_majority { Takeovers::find(cluster.view) } else { Takeovers::default() };
-        // The plan must not give the room of a takeover to a replica that this node would then decline.
-        unowned.sort_by_key(|entry| !takeovers.includes(&entry.replica.service));
+        let is_recently_lost = |node| down_since.get(&node).is_some_and(|since| now < *since + KEEP_TIMEOUT);
+        let takeovers =
+            if has_majority { Takeovers::find(cluster.view, is_recently_lost) } else { Takeovers::default() };
+        // The replicas that this node will decline come last, so that the plan gives them no room that others need.
+        unowned.sort_by_cached_key(|Unowned { replica, current, .. }| {
+            let is_declined = takeovers.conflicts_with(cluster.view, &replica.service, &current.service.spec, &[]);
+            (!takeovers.includes(&replica.service), is_declined)
+        });
         let step = rules::step(cluster.gossip.spread_time());
         let in_flight = self.backoff.count_in_flight(step + patience, now);
         let waiting: Vec<WaitingReplica<'_>> = unowned.iter().map(Unowned::as_waiting).collect();
@@ -247,12 +261,6 @@ impl Scheduler {
             self.schedule.reschedule(replica, next_look);
         }
         None
-    }
-
-    /// True if this node must not make a claim yet, because it keeps the room for a takeover.
-    pub(crate) fn keeps_room_from(&self, cluster: Snapshot<'_>, round: &Round, attempt: &Attempt) -> bool {
-        round.takeovers.conflicts_with(cluster.view, attempt)
-            && self.schedule.since(&attempt.replica).is_some_and(|since| round.now < since + KEEP_TIMEOUT)
     }
 
     /// Records the epoch of the claim that an attempt has led to, or that it has failed.

@@ -6,16 +6,16 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{Mode, ReplicaKey, Service, ServiceKey, ServiceSpec, Slot};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, Service, ServiceKey, ServiceSpec, Slot};
 use dunlin_gossip::time::Duration;
 use dunlin_placement::ports::fixed_ports;
 use dunlin_placement::{self as placement, Room};
 
-use super::round::Attempt;
 use crate::data::failover::conditions::is_in_force;
 use crate::view::{View, held};
 
-/// How long a standby declines a replica if no takeover comes. That covers the lease and the half minute that a home
+/// How long after the loss of a home its standby keeps the room. That covers the lease and the half minute that a home
 /// may get to return.
 pub(super) const KEEP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -24,11 +24,13 @@ pub(super) const KEEP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Takeovers(Vec<Vec<(ReplicaKey, Arc<Service>)>>);
 
 impl Takeovers {
-    pub(crate) fn find(view: &View) -> Self {
-        let has_lost_claims = || view.nodes().iter().any(|(node, it)| !it.allocations.is_empty() && !view.is_up(*node));
+    /// Finds the takeovers from homes that were lost at most [`KEEP_TIMEOUT`] ago.
+    pub(crate) fn find(view: &View, is_recently_lost: impl Fn(NodeId) -> bool) -> Self {
+        let has_lost_claims =
+            || view.nodes().iter().any(|(node, it)| !it.allocations.is_empty() && is_recently_lost(*node));
         let mut takeovers = Vec::new();
         for (_, record) in view.successions().of_node(view.me()) {
-            let data = if !view.is_up(record.home) && is_in_force(view, record) {
+            let data = if is_recently_lost(record.home) && is_in_force(view, record) {
                 &record.members
             } else if record.home == view.me() && !record.replaced.is_empty() && has_lost_claims() {
                 // The promotion is decided, but the services may not be claimed yet.
@@ -59,15 +61,20 @@ impl Takeovers {
     }
 
     /// True if a claim would take the room or a port that a takeover needs, or would have to avoid its services.
-    pub(crate) fn conflicts_with(&self, view: &View, attempt: &Attempt) -> bool {
-        let service = &attempt.replica.service;
+    /// The claim frees the room of the own allocations that it `replaces`.
+    pub(crate) fn conflicts_with(
+        &self,
+        view: &View,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+        replaces: &[AllocId],
+    ) -> bool {
         if self.0.is_empty() || self.includes(service) {
             return false;
         }
         let Some(candidate) = view.own_candidate() else { return false };
 
-        let spec = &attempt.current.service.spec;
-        let replaced = attempt.replaces.iter().filter_map(|id| view.allocation(view.me(), *id));
+        let replaced = replaces.iter().filter_map(|id| view.allocation(view.me(), *id));
         let freed = replaced.fold(Room::default(), |sum, alloc| {
             sum.plus(&Room { base: alloc.reservation.minus(&alloc.learnt), ..held(alloc) })
         });

@@ -75,11 +75,12 @@ impl Node {
         let conditions = Conditions {
             free_since: self.startup.free_since(),
             has_majority: self.leases.has_majority(self.snapshot()),
+            down_since: self.leases.down_since(),
         };
         let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
         out.cost += round.cost;
         while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
-            if self.scheduler.keeps_room_from(self.snapshot(), &round, &attempt) {
+            if round.keeps_room_from(self.snapshot(), &attempt) {
                 self.scheduler.record_attempt(&mut round, &attempt, None);
                 continue;
             }

@@ -4,7 +4,7 @@
 //! turns to propose a needed change, and one that makes no progress backs off. All nodes learn a new list from the
 //! replicated state, and grant under it once it is on their disk.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
@@ -30,6 +30,11 @@ use crate::view::headers::zone_of;
 const MANY_DOWN: usize = 32;
 
 impl Leases {
+    /// The members that are down, and since when this node knows that.
+    pub(crate) const fn down_since(&self) -> &BTreeMap<NodeId, Instant> {
+        &self.down_since
+    }
+
     /// Records a member's new state.
     pub(crate) fn on_member(&mut self, node: NodeId, state: MemberState, now: Instant) {
         match state {

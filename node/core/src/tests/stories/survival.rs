@@ -1,15 +1,14 @@
 //! The verdicts of `whatif` on ordinary applications. The simulator's scenario `random-stacks` searches for more.
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::model::{Affinity, Dependency, Job, ReplicaKey, Service, ServiceName, Slot, StartCondition};
+use dunlin_gossip::model::{Affinity, Dependency, Job, Service, ServiceName, StartCondition};
 
 use super::copy_reports::{GROUP, arm, lose_with_voters, mounting, with_standby_in};
 use super::failures::with_engines;
 use super::*;
-use crate::claims::round::Attempt;
 use crate::claims::takeover_room::Takeovers;
 use crate::query::ask::{Change, Supposed, list_critical_nodes, suppose};
-use crate::view::{InForce, View};
+use crate::view::View;
 
 fn name(text: &str) -> ServiceName {
     ServiceName::new(text).expect("a name")
@@ -206,11 +205,9 @@ fn standby_declines_only_replicas_that_leave_its_takeover_no_room() {
     let mut view = view_of(&cluster, 1).clone();
     view.copies.successions.set(GROUP, Some(armed.successions()[&GROUP].clone().into()));
 
-    let replica = ReplicaKey { service: key("web"), slot: Slot::Number(1) };
     let declines = |view: &View, cpu_milli| {
-        let current = InForce { service: sized(cpu_milli, 0).into(), ..view.services()[&key("web")].clone() };
-        let attempt = Attempt { replica: replica.clone(), current, victims: Vec::new(), replaces: Vec::new() };
-        Takeovers::find(view).conflicts_with(view, &attempt)
+        let takeovers = Takeovers::find(view, |node| !view.is_up(node));
+        takeovers.conflicts_with(view, &key("web"), &sized(cpu_milli, 0).spec, &[])
     };
     assert!(!declines(&view, 400), "the home is up");
 
