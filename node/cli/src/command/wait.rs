@@ -147,7 +147,7 @@ impl StackWait {
         let topics = &[Topic::Stacks, Topic::Services, Topic::Rollouts, Topic::Allocations];
         let prefix = format!("{}/", self.stack);
         let mut watch = Watch::new(client, topics, Some(written.hlc))
-            .with_names(&[self.stack.to_string()])
+            .with_names(std::slice::from_ref(&self.stack))
             .with_filter(move |row| row["replica"].as_str().is_none_or(|replica| replica.starts_with(&prefix)));
         loop {
             let rows = self.read_rows(&mut watch)?;
