@@ -269,6 +269,14 @@ step_idle() {
   run_tool figures 3 --only containers
 }
 
+# Prints the cost of each call at one and ten times the usual size, beside Docker Compose, rsync and restic
+step_calls() {
+  install_tools
+  install_docker_compose
+  choose_binary
+  DUNLIN_SYSTEMD=1 run_tool figures --only commands --only data --seed "$DUNLIN_SEED"
+}
+
 # 200 real agents join, deploy, resolve, lose a fifth and heal, with few surplus claims
 step_fleet() { test_fleet --logs target/nightly/fleet; }
 

@@ -37,7 +37,7 @@ pub(crate) fn ticks(pid: u32) -> f64 {
     parse_ticks(&std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())
 }
 
-fn parse_ticks(stat: &str) -> f64 {
+pub(crate) fn parse_ticks(stat: &str) -> f64 {
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     fields.filter_map(|word| word.parse::<f64>().ok()).sum()
 }

@@ -1,11 +1,12 @@
 //! Benchmarks real clusters on this machine: how fast they heal, deploy and restart, and what an idle agent costs.
 //!
-//! `cargo run --release -p dunlin-tools --bin figures [RUNS] [--only NAME]... [--json]`
+//! `cargo run --release -p dunlin-tools --bin figures [RUNS] [--only NAME]... [--size 1|10] [--seed N] [--json]`
 //!
 //! It prints a table, or one JSON document. Timings depend on the machine and its load, so a missed goal is only
-//! reported and is no failure.
+//! reported and is no failure. `--size` and `--seed` apply to `commands` and `data`, which share a table of their own.
 
 mod backups;
+mod calls;
 mod crowd;
 mod data;
 mod disturb;
@@ -35,7 +36,7 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 31] = [
+const NAMES: [&str; 33] = [
     "deploy",
     "agent",
     "idle",
@@ -67,6 +68,8 @@ const NAMES: [&str; 31] = [
     "images",
     "viewers",
     "logs",
+    "commands",
+    "data",
 ];
 
 /// Measures with the image of real servers, for a number of runs.
@@ -75,16 +78,26 @@ type MeasureWithImage = fn(&std::ffi::OsStr, usize) -> Vec<Figure>;
 struct Options {
     runs: usize,
     only: Vec<String>,
+    sizes: Vec<usize>,
+    seed: u64,
     json: bool,
 }
 
+impl Options {
+    fn is_wanted(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| only == name)
+    }
+}
+
 fn parse_options(arguments: impl Iterator<Item = String>) -> Option<Options> {
-    let mut options = Options { runs: RUNS, only: Vec::new(), json: false };
+    let mut options = Options { runs: RUNS, only: Vec::new(), sizes: calls::SIZES.into(), seed: 1, json: false };
     let mut arguments = arguments.skip(1);
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--json" => options.json = true,
             "--only" => options.only.push(arguments.next().filter(|name| NAMES.contains(&name.as_str()))?),
+            "--size" => options.sizes = vec![arguments.next()?.parse().ok().filter(|n| calls::SIZES.contains(n))?],
+            "--seed" => options.seed = arguments.next()?.parse().ok()?,
             number => options.runs = number.parse().ok().filter(|n| *n > 0)?,
         }
     }
@@ -100,7 +113,7 @@ fn sleep(time: Duration) {
 }
 
 fn measure(options: &Options) -> Vec<Figure> {
-    let is_wanted = |name: &str| options.only.is_empty() || options.only.iter().any(|only| only == name);
+    let is_wanted = |name: &str| options.is_wanted(name);
     let few = options.runs.min(FEW);
     let mut figures = Vec::new();
     if is_wanted("deploy") {
@@ -193,10 +206,19 @@ fn measure(options: &Options) -> Vec<Figure> {
 
 fn main() -> std::process::ExitCode {
     let Some(options) = parse_options(std::env::args()) else {
-        eprintln!("usage: figures [RUNS] [--only {}]... [--json]", NAMES.join("|"));
+        eprintln!("usage: figures [RUNS] [--only {}]... [--size 1|10] [--seed N] [--json]", NAMES.join("|"));
         return std::process::ExitCode::from(2);
     };
     let figures = measure(&options);
-    println!("{}", if options.json { report::json(&figures).to_string() } else { report::table(&figures) });
+    let calls = calls::measure(|name| options.is_wanted(name), &options.sizes, options.seed, options.runs.min(FEW));
+    if options.json {
+        println!("{}", serde_json::Value::from([report::json(&figures), calls.render_json()].concat()));
+    } else if calls.is_empty() {
+        println!("{}", report::table(&figures));
+    } else if figures.is_empty() {
+        println!("{}", calls.render_markdown());
+    } else {
+        println!("{}\n\n{}", report::table(&figures), calls.render_markdown());
+    }
     std::process::ExitCode::SUCCESS
 }

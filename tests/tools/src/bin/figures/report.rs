@@ -38,7 +38,7 @@ impl Figure {
     }
 }
 
-fn number(value: Option<f64>) -> String {
+pub(crate) fn number(value: Option<f64>) -> String {
     match value {
         None => "-".to_owned(),
         Some(v) if v.is_infinite() => "never".to_owned(),
@@ -70,8 +70,8 @@ pub(crate) fn table(figures: &[Figure]) -> String {
     out
 }
 
-/// Renders the figures as JSON.
-pub(crate) fn json(figures: &[Figure]) -> Value {
+/// Renders the figures as JSON, with an object for each.
+pub(crate) fn json(figures: &[Figure]) -> Vec<Value> {
     let row = |figure: &Figure| {
         json!({
             "what": figure.what,
