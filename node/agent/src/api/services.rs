@@ -11,7 +11,9 @@ use dunlin_api::{
     WrittenBody, default_timeout_ms,
 };
 use dunlin_core::Node;
-use dunlin_core::contract::{AccessRejection, Power, Rejection, Request, RequestRejection, RolloutOrder};
+use dunlin_core::contract::{
+    AccessRejection, AgentRejection, Power, Rejection, Request, RequestRejection, RolloutOrder,
+};
 use dunlin_core::images::uploads::check_reference;
 use dunlin_core::jobs::one_off;
 use dunlin_core::query::{self, ask};
@@ -64,8 +66,9 @@ async fn list_allocations(call: ApiCall<ListAllocations>) -> Result<Answer, Reje
     };
 
     let filter = ServiceFilter::parse(&matching);
-    let list = move |node: &Node| answer::json(200, &query::select_allocations(node, |key| filter.selects(key)));
-    call.context.handle.read(list).await?
+    let rows = call.context.handle.read(move |node| query::select_allocations(node, |key| filter.selects(key))).await?;
+    let serialized = tokio::task::spawn_blocking(move || answer::json(200, &rows));
+    serialized.await.map_err(|_| AgentRejection::Stopping)?
 }
 
 async fn list_locations(call: ApiCall<ListLocations>) -> Result<Answer, Rejection> {
