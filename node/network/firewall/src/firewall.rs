@@ -138,7 +138,7 @@ impl Firewall {
             postponed_calls: 0,
             ports,
             port_table: is_supported.then_some(port_table),
-            bans: Bans::new(&config),
+            bans: Bans::new(&config)?,
             sweeper: Sweeper::default(),
             needs_sweep: false,
             intact_at: None,

@@ -9,6 +9,12 @@ use crate::Error;
 /// The folders to search after `PATH`. Cron and some service managers leave these folders out of `PATH`.
 const SYSTEM_FOLDERS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/bin"];
 
+#[cfg(test)]
+thread_local! {
+    /// The arguments and the input of each program that this thread has run.
+    pub(crate) static RUNS: std::cell::RefCell<Vec<String>> = const { std::cell::RefCell::new(Vec::new()) };
+}
+
 /// A program that is installed on this host.
 #[derive(Debug)]
 pub(crate) struct Program {
@@ -30,6 +36,8 @@ impl Program {
 
     /// Runs the program with `input` on its standard input, and returns its standard output.
     pub(crate) fn run(&self, arguments: &[&str], input: &str) -> Result<String, Error> {
+        #[cfg(test)]
+        RUNS.with_borrow_mut(|runs| runs.push(format!("{} {}\n{input}", self.name, arguments.join(" "))));
         let failed = |message: String| Error::Program { program: self.name, message };
         let mut command = Command::new(&self.path);
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

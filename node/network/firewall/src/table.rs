@@ -1,6 +1,7 @@
 //! Represents an nftables table as data, and builds the transactions that update the kernel's table to match.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use dunlin_netlink::Socket;
 
@@ -9,7 +10,7 @@ use crate::kernel::nftables::{self, Family};
 use crate::program::Program;
 
 /// The contents of a table, in the syntax of `nft`.
-#[derive(PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Contents {
     /// The definitions of connection timeouts, by name. A table has the same ones for its whole life.
     timeouts: BTreeMap<String, &'static str>,
@@ -18,14 +19,15 @@ pub(crate) struct Contents {
 }
 
 /// A set or a map.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 struct Set {
     /// The text between the braces of the set's declaration. It never changes for a given set name.
     definition: &'static str,
-    elements: BTreeSet<String>,
+    /// Shared between clones, so that a long set costs nothing to copy or to compare.
+    elements: Arc<BTreeSet<String>>,
 }
 
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 struct Chain {
     /// The type, hook and priority of a base chain. They never change for a given chain name.
     hook: Option<&'static str>,
@@ -40,7 +42,7 @@ impl Contents {
         definition: &'static str,
         elements: impl IntoIterator<Item = E>,
     ) {
-        let elements = elements.into_iter().map(|element| element.to_string()).collect();
+        let elements = Arc::new(elements.into_iter().map(|element| element.to_string()).collect());
         self.sets.insert(name.to_owned(), Set { definition, elements });
     }
 
@@ -93,14 +95,27 @@ impl Contents {
         }
         let empty = BTreeSet::new();
         for (name, set) in &self.sets {
-            let before = old.sets.get(name).map_or(&empty, |set| &set.elements);
-            let removed = before.difference(&set.elements).filter_map(|element| element.split(" : ").next());
-            let added = set.elements.difference(before).map(String::as_str);
-            for (verb, elements) in [("delete", removed.collect::<Vec<_>>()), ("add", added.collect())] {
-                if !elements.is_empty() {
-                    commands.push(format!("{verb} element {table} {name} {{ {} }}", elements.join(", ")));
-                }
+            let old_set = old.sets.get(name);
+            if old_set == Some(set) {
+                continue;
             }
+
+            let before = old_set.map_or(&empty, |set| &*set.elements);
+            let removed: Vec<&str> = before.difference(&set.elements).filter_map(|it| it.split(" : ").next()).collect();
+            if !removed.is_empty() {
+                commands.push(format!("delete element {table} {name} {{ {} }}", removed.join(", ")));
+            }
+
+            let added = set.elements.difference(before).map(String::as_str).collect::<Vec<_>>().join(", ");
+            if added.is_empty() {
+                continue;
+            }
+            // For `add element`, nft first fetches all sets of ranges in all tables. A declaration avoids that.
+            commands.push(if old_set.is_some() && !set.definition.contains("interval") {
+                format!("add {} {table} {name} {{ {}; elements = {{ {added} }}; }}", set.keyword(), set.definition)
+            } else {
+                format!("add element {table} {name} {{ {added} }}")
+            });
         }
         for (name, set) in missing_from(&self.sets, &old.sets) {
             commands.push(format!("delete {} {table} {name}", set.keyword()));
@@ -146,6 +161,11 @@ impl Table {
     pub(crate) fn stage(&mut self, contents: Contents) {
         let is_loaded = self.loaded.as_ref().is_some_and(|(loaded, _)| *loaded == contents);
         self.pending = (!is_loaded).then_some(contents);
+    }
+
+    /// The contents that are staged, or else those that are loaded.
+    pub(crate) fn newest(&self) -> Option<&Contents> {
+        self.pending.as_ref().or_else(|| self.loaded.as_ref().map(|(contents, _)| contents))
     }
 
     /// True if nothing is pending, and the kernel's table equals these contents apart from one set.
@@ -248,7 +268,7 @@ mod tests {
             "add rule inet t s2 drop",
             "add rule inet t s4 accept",
             "delete element inet t services { 10.0.0.3 }",
-            "add element inet t services { 10.0.0.4 : goto s4 }",
+            "add map inet t services { type ipv4_addr : verdict; elements = { 10.0.0.4 : goto s4 }; }",
             "delete chain inet t s3",
         ];
         assert_eq!(new.commands_from(&old, "inet t"), expected);

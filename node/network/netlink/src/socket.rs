@@ -41,7 +41,12 @@ impl Socket {
 
     /// Opens a socket that receives the notifications of these rtnetlink groups (`RTMGRP_*`).
     pub fn subscribe(groups: i32) -> io::Result<Self> {
-        let this = Self::open(SockProtocol::NetlinkRoute)?;
+        Self::subscribe_to(SockProtocol::NetlinkRoute, groups)
+    }
+
+    /// Opens a socket that receives the notifications of a protocol. Group `n` is bit `n - 1` of `groups`.
+    pub fn subscribe_to(protocol: SockProtocol, groups: i32) -> io::Result<Self> {
+        let this = Self::open(protocol)?;
         socket::bind(this.descriptor.as_raw_fd(), &NetlinkAddr::new(0, groups as u32))?;
         Ok(this)
     }
@@ -116,14 +121,17 @@ impl Socket {
     }
 
     /// Calls `visit` with the body of each waiting notification. A flood ends the call after 1,024 datagrams.
-    pub fn receive_notifications(&mut self, mut visit: impl FnMut(&[u8])) {
+    /// Returns false if some notifications were lost, or still wait.
+    pub fn receive_notifications(&mut self, mut visit: impl FnMut(&[u8])) -> bool {
+        let mut is_complete = true;
         for _ in 0..MAX_BATCH {
             match socket::recv(self.descriptor.as_raw_fd(), &mut self.buffer, MsgFlags::MSG_DONTWAIT) {
                 Ok(length) => messages(&self.buffer[..length]).for_each(|message| visit(message.body)),
-                Err(Errno::ENOBUFS) => {}
-                Err(_) => return,
+                Err(Errno::ENOBUFS) => is_complete = false,
+                Err(error) => return is_complete && error == Errno::EAGAIN,
             }
         }
+        false
     }
 
     /// Discards all waiting notifications. Returns true if there were any, or if some were lost.

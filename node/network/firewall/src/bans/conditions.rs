@@ -55,6 +55,8 @@ pub(super) struct Translator<'a> {
     pub(super) scope: &'a Scope,
     pub(super) ipsets: &'a mut Ipsets,
     pub(super) socket: &'a mut Socket,
+    /// True once a translation has depended on `scope`.
+    pub(super) names_container_ports: bool,
 }
 
 impl Translator<'_> {
@@ -98,6 +100,7 @@ impl Translator<'_> {
             Field::Destination | Field::OriginalDestination => parse_ranges(values, version)
                 .map(|ranges| one_of(&format!("{} daddr", header(version)), &format_ranges(ranges), is_negated)),
             Field::Port if self.is_after_nat => parse_ports(values).map(|ports| {
+                self.names_container_ports = true;
                 let is_named = |inner: u16| ports.iter().any(|(first, last)| (*first..=*last).contains(&inner));
                 let targets = self.scope.targets.iter().filter(|(_, inner)| is_named(*inner));
                 let published: BTreeSet<String> = targets.map(|(published, _)| published.to_string()).collect();
@@ -178,7 +181,13 @@ fn is_of(version: IpVersion, range: &Range) -> bool {
 }
 
 /// Formats ranges as the elements of a set. It merges those that overlap, because `nft` would refuse them.
-pub(super) fn format_ranges<T: Ord + Copy + std::fmt::Display>(mut ranges: Vec<(T, T)>) -> Vec<String> {
+pub(super) fn format_ranges<T: Ord + Copy + std::fmt::Display>(ranges: Vec<(T, T)>) -> Vec<String> {
+    let format = |(first, last): (T, T)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    merge_ranges(ranges).into_iter().map(format).collect()
+}
+
+/// Sorts ranges, and merges those that overlap.
+pub(super) fn merge_ranges<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Vec<(T, T)> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, kept| {
         let overlaps = next.0 <= kept.1;
@@ -187,6 +196,5 @@ pub(super) fn format_ranges<T: Ord + Copy + std::fmt::Display>(mut ranges: Vec<(
         }
         overlaps
     });
-    let format = |(first, last): (T, T)| if first == last { first.to_string() } else { format!("{first}-{last}") };
-    ranges.into_iter().map(format).collect()
+    ranges
 }

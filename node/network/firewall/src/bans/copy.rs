@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use dunlin_netlink::Socket;
 
-use super::conditions::{Matches, Translator, format_ranges, header};
+use super::conditions::{Matches, Translator, format_ranges, header, merge_ranges};
 use super::{Ipsets, Scope};
 use crate::config::is_plain;
 use crate::foreign::{Action, Condition, Field, ForeignTable, Hook, IpVersion, Rule};
@@ -28,6 +28,8 @@ pub(crate) struct BanCopy {
     pub(crate) address_count: usize,
     /// The bans that have a condition without a translation.
     pub(crate) skipped: Vec<Culprit>,
+    /// True if a rule names a port in a container. The copied rules then depend on the scope.
+    pub(crate) names_container_ports: bool,
 }
 
 impl BanCopy {
@@ -45,7 +47,8 @@ impl BanCopy {
             for (root, version) in roots.flat_map(|(name, _)| table.versions.iter().map(move |it| (name, *it))) {
                 let is_after_nat = root == DOCKER_USER;
                 let prefix = format!("{}_{root_count}", header(version));
-                let translator = Translator { version, is_after_nat, scope, ipsets, socket };
+                let translator =
+                    Translator { version, is_after_nat, scope, ipsets, socket, names_container_ports: false };
                 let mut copier = Copier {
                     table,
                     translator,
@@ -56,23 +59,27 @@ impl BanCopy {
                 };
                 let summary = copier.copy_chain(root)?;
                 let chains = copier.chains;
+                copy.names_container_ports |= copier.translator.names_container_ports;
 
                 let Some(first) = summary.copy.filter(|_| summary.has_ban) else { continue };
                 root_count += 1;
-                let contents = copy.contents.get_or_insert_with(|| build_scope(config, scope));
+                let contents = copy.contents.get_or_insert_default();
                 contents.add_base_chain(&prefix, BEFORE_NAT, enter(&first, version, is_after_nat));
                 for (name, rules) in chains {
                     copy.address_count += add_chain(contents, &name, version, rules);
                 }
             }
         }
+        if let Some(contents) = &mut copy.contents {
+            write_scope(contents, config, scope);
+        }
         Ok(copy)
     }
 }
 
-/// The sets of the published ports, and the chain that ends the check for packets that come from no outside client.
-fn build_scope(config: &Config, scope: &Scope) -> Contents {
-    let mut contents = Contents::default();
+/// Adds or replaces the sets of the published ports, and the chain that ends the check for packets that come from no
+/// outside client.
+pub(super) fn write_scope(contents: &mut Contents, config: &Config, scope: &Scope) {
     let definitions = [
         (IpVersion::V4, "type ipv4_addr . inet_proto . inet_service"),
         (IpVersion::V6, "type ipv6_addr . inet_proto . inet_service"),
@@ -103,7 +110,6 @@ fn build_scope(config: &Config, scope: &Scope) -> Contents {
         format!("iifname \"{}*\" accept", config.bridge_prefix),
     ];
     contents.add_chain("accept_inner", accept_inner);
-    contents
 }
 
 /// The rules that send the clients of published ports to the chain `first`. The copy of `DOCKER-USER` gets only the
@@ -125,26 +131,49 @@ fn enter(first: &str, version: IpVersion, is_after_nat: bool) -> Vec<String> {
     rules
 }
 
-/// Adds a chain, with a set for each condition on the source. Returns the number of elements in these sets.
+/// Adds a chain, with sets for each condition on the source. Returns the number of elements in these sets.
+///
+/// Single addresses have a set of their own, because `nft` fetches all sets of ranges to change an element of any set.
 fn add_chain(contents: &mut Contents, name: &str, version: IpVersion, rules: Vec<CopiedRule>) -> usize {
-    let definition = match version {
-        IpVersion::V4 => "type ipv4_addr; flags interval",
-        IpVersion::V6 => "type ipv6_addr; flags interval",
+    let (for_singles, for_ranges) = match version {
+        IpVersion::V4 => ("type ipv4_addr", "type ipv4_addr; flags interval"),
+        IpVersion::V6 => ("type ipv6_addr", "type ipv6_addr; flags interval"),
     };
     let mut address_count = 0;
     let mut set_count = 0;
     let mut texts = Vec::new();
     for CopiedRule { matches, verdict } in rules {
-        let mut words = matches.others;
+        // The rule is written once for each set that may hold the client. No address is in both sets of a condition.
+        let mut variants = vec![matches.others];
         for sources in matches.sources {
-            let set = format!("{name}_{set_count}");
-            set_count += 1;
             address_count += sources.ranges.len();
-            contents.add_set(&set, definition, format_ranges(sources.ranges));
-            words.push(format!("{} saddr {}@{set}", header(version), if sources.is_negated { "!= " } else { "" }));
+            let (singles, ranges): (Vec<_>, Vec<_>) =
+                merge_ranges(sources.ranges).into_iter().partition(|(first, last)| first == last);
+            let operator = if sources.is_negated { "!= " } else { "" };
+            let mut tests = Vec::new();
+            for (kind, definition, elements) in [("singles", for_singles, singles), ("ranges", for_ranges, ranges)] {
+                if !elements.is_empty() {
+                    let set = format!("{name}_{set_count}_{kind}");
+                    contents.add_set(&set, definition, format_ranges(elements));
+                    tests.push(format!("{} saddr {operator}@{set}", header(version)));
+                }
+            }
+            set_count += 1;
+
+            if sources.is_negated {
+                for words in &mut variants {
+                    words.extend_from_slice(&tests);
+                }
+            } else {
+                for words in std::mem::take(&mut variants) {
+                    variants.extend(tests.iter().map(|test| [&words[..], std::slice::from_ref(test)].concat()));
+                }
+            }
         }
-        words.push(verdict);
-        texts.push(words.join(" "));
+        for mut words in variants {
+            words.push(verdict.clone());
+            texts.push(words.join(" "));
+        }
     }
     contents.add_chain(name, texts);
     address_count

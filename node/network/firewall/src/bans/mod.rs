@@ -20,7 +20,7 @@ use ipnet::{IpNet, Ipv4Net};
 pub(crate) use self::copy::BanCopy;
 use crate::foreign::{self, ForeignTable, Listing};
 use crate::kernel::ipset;
-use crate::kernel::nftables::Family;
+use crate::kernel::nftables::{Family, Notifications};
 use crate::table::Table;
 use crate::{Config, Error, LocalFacts};
 
@@ -107,42 +107,56 @@ pub(crate) struct Bans {
     /// The other programs' rules, as last read.
     foreign: Vec<ForeignTable>,
     ipsets: Ipsets,
+    notifications: Notifications,
+    /// The names of the nftables tables that have changed since `foreign` was read. `None` if any may have.
+    changed_tables: Option<BTreeSet<String>>,
     /// The cluster ports that `foreign` restricts by more than bans.
     pub(crate) filtered: Vec<Port>,
     /// True if another program has changed a rule since `foreign` was read.
     needs_read: bool,
     /// True if another program has changed a rule since `table` was last found intact.
     needs_check: bool,
-    /// True if the table lags behind the other fields.
+    /// True if the table's rules lag behind the other fields.
     needs_build: bool,
+    /// True if the table's sets of ports and devices lag behind `scope`.
+    has_new_scope: bool,
+    /// True if the table's rules depend on the ports in containers.
+    names_container_ports: bool,
     /// The number of addresses in the table. `None` if there is no table.
     size: Option<usize>,
     ticks_since_poll: usize,
+    /// The polls since all tables were read.
     polls_since_read: usize,
 }
 
 impl Bans {
-    pub(crate) fn new(config: &Config) -> Self {
-        Self {
+    pub(crate) fn new(config: &Config) -> Result<Self, Error> {
+        Ok(Self {
             table: table(config),
             scope: Scope::default(),
             foreign: Vec::new(),
             ipsets: Ipsets::default(),
+            notifications: Notifications::subscribe().map_err(Error::io("watch nftables for changes"))?,
+            changed_tables: None,
             filtered: Vec::new(),
             needs_read: true,
             needs_check: false,
             needs_build: true,
+            has_new_scope: false,
+            names_container_ports: false,
             size: None,
             ticks_since_poll: 0,
             polls_since_read: 0,
-        }
+        })
     }
 
     /// Sets the packets to which the bans apply. Returns true if [`Self::update`] has work that must not wait.
     pub(crate) fn set_scope(&mut self, scope: Scope) -> bool {
-        self.needs_build |= self.scope != scope;
+        self.has_new_scope |= self.scope != scope;
+        self.needs_build |= self.scope.is_empty() != scope.is_empty();
+        self.needs_build |= self.names_container_ports && self.scope.targets != scope.targets;
         self.scope = scope;
-        self.needs_build
+        self.needs_build || self.has_new_scope
     }
 
     /// Notes that another program has changed a rule.
@@ -153,6 +167,7 @@ impl Bans {
 
     /// Brings the table up to date. Call it once a second. Returns true if it has loaded the table.
     pub(crate) fn update(&mut self, config: &Config, socket: &mut Socket) -> Result<bool, Error> {
+        self.receive_notifications(config);
         if self.needs_check {
             // A flush may have deleted the bans too, so a damaged table is not simply loaded again.
             self.needs_build |= self.table.detect_damage(socket)?;
@@ -162,22 +177,48 @@ impl Bans {
         self.ticks_since_poll += 1;
         // An ipset that is not copied, such as an allowlist of countries, costs as much to read.
         let addresses = self.size.unwrap_or(0).max(self.ipsets.count_addresses());
-        if self.needs_build || self.ticks_since_poll > addresses / ADDRESSES_PER_TICK {
+        if self.needs_build || self.has_new_scope || self.ticks_since_poll > addresses / ADDRESSES_PER_TICK {
             self.ticks_since_poll = 0;
             self.poll(config, socket)?;
         }
 
-        if self.needs_build {
+        if self.needs_build || self.has_new_scope {
             self.filtered = filters::list_filtered(config, &self.scope, &self.foreign);
+        }
+        if self.needs_build {
             let copy = BanCopy::build(config, &self.scope, &self.foreign, &mut self.ipsets, socket)?;
             self.size = copy.contents.is_some().then_some(copy.address_count);
+            self.names_container_ports = copy.names_container_ports;
             match copy.contents {
                 Some(contents) => self.table.stage(contents),
                 None => self.table.delete(socket)?,
             }
             self.needs_build = false;
+        } else if self.has_new_scope
+            && let Some(mut contents) = self.table.newest().cloned()
+        {
+            copy::write_scope(&mut contents, config, &self.scope);
+            self.table.stage(contents);
         }
+        self.has_new_scope = false;
         self.table.load(socket)
+    }
+
+    /// Notes which tables other programs have changed. A notification may come after the new generation was seen, so it
+    /// triggers a read by itself.
+    fn receive_notifications(&mut self, config: &Config) {
+        let is_complete = self.notifications.receive(|table| {
+            if !table.starts_with(&config.table) {
+                self.needs_read = true;
+                if let Some(changed) = &mut self.changed_tables {
+                    changed.insert(table.to_owned());
+                }
+            }
+        });
+        if !is_complete {
+            self.needs_read = true;
+            self.changed_tables = None;
+        }
     }
 
     /// Reads the rules and the ipsets that may have changed.
@@ -185,9 +226,16 @@ impl Bans {
         self.polls_since_read += 1;
         if self.scope.is_empty() {
             self.foreign.clear();
+            self.changed_tables = None;
             self.needs_read = true;
         } else if self.needs_read || self.polls_since_read >= INTERVALS_PER_READ {
-            let mut tables = foreign::read_tables(Some(&config.table))?;
+            let changed = self.changed_tables.as_ref().filter(|_| self.polls_since_read < INTERVALS_PER_READ);
+            let is_unchanged = |table: &str| changed.is_some_and(|changed| !changed.contains(table));
+            let mut tables = foreign::reread_tables(Some(&config.table), &mut self.foreign, is_unchanged)?;
+            if changed.is_none() {
+                self.polls_since_read = 0;
+            }
+            self.changed_tables = Some(BTreeSet::new());
             // A table that cannot be read keeps its bans.
             for table in tables.iter_mut().filter(|table| table.listing == Listing::Failed) {
                 if let Some(earlier) = self.foreign.iter_mut().find(|earlier| earlier.name == table.name) {
@@ -198,7 +246,6 @@ impl Bans {
             self.ipsets = Ipsets::default();
             self.needs_read = false;
             self.needs_build = true;
-            self.polls_since_read = 0;
         } else {
             self.needs_build |= self.ipsets.refresh(socket)?;
         }

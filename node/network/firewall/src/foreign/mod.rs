@@ -106,7 +106,17 @@ pub(crate) enum Listing {
 
 /// Reads the tables that see IP packets, except those whose name starts with `own_table`.
 pub(crate) fn read_tables(own_table: Option<&str>) -> Result<Vec<ForeignTable>, Error> {
+    reread_tables(own_table, &mut Vec::new(), |_| false)
+}
+
+/// Reads the tables like [`read_tables`], but moves a native table out of `earlier` if `is_unchanged` holds for its
+/// name in the kernel. A failed call leaves `earlier` as it is.
+pub(crate) fn reread_tables(
+    own_table: Option<&str>,
+    earlier: &mut Vec<ForeignTable>,
+    is_unchanged: impl Fn(&str) -> bool,
+) -> Result<Vec<ForeignTable>, Error> {
     let mut tables = iptables::read();
-    tables.extend(nftables::read(own_table, &tables)?);
+    tables.extend(nftables::read(own_table, &tables, earlier, is_unchanged)?);
     Ok(tables)
 }

@@ -6,20 +6,30 @@ use serde_json::Value;
 
 use super::{Action, Chain, Condition, Field, ForeignTable, Hook, IpVersion, Listing, Rule};
 use crate::Error;
+use crate::firewall::open_socket;
 use crate::iptables::DOCKER_USER;
+use crate::kernel::nftables::list_ip_tables;
 use crate::program::Program;
 
+/// The tables that `iptables` may list. They are always read again, because the result depends on that listing.
+const IPTABLES_NAMES: [&str; 5] = ["filter", "mangle", "nat", "raw", "security"];
+
 /// Reads the tables that see IP packets. Skips dunlin's own tables, and the `known` tables that `iptables` has listed.
-pub(super) fn read(own_table: Option<&str>, known: &[ForeignTable]) -> Result<Vec<ForeignTable>, Error> {
+/// Takes the unchanged tables from `earlier`.
+pub(super) fn read(
+    own_table: Option<&str>,
+    known: &[ForeignTable],
+    earlier: &mut Vec<ForeignTable>,
+    is_unchanged: impl Fn(&str) -> bool,
+) -> Result<Vec<ForeignTable>, Error> {
     let nft = Program::nft()?;
     let mut tables = Vec::new();
-    for line in nft.run(&["list", "tables"], "")?.lines() {
-        let ["table", family, name] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+    for (family, name) in list_ip_tables(&mut open_socket()?).map_err(Error::io("list the nftables tables"))? {
+        let name = name.as_str();
         let versions: &[IpVersion] = match family {
             "ip" => &[IpVersion::V4],
             "ip6" => &[IpVersion::V6],
-            "inet" => &[IpVersion::V4, IpVersion::V6],
-            _ => continue,
+            _ => &[IpVersion::V4, IpVersion::V6],
         };
         let listed = known.iter().find(|table| table.name == format!("{family}tables {name}"));
         let is_known = listed.is_some_and(|table| table.listing == Listing::Complete);
@@ -28,8 +38,17 @@ pub(super) fn read(own_table: Option<&str>, known: &[ForeignTable]) -> Result<Ve
             continue;
         }
 
+        let full_name = format!("nft {family} {name}");
+        if is_unchanged(name)
+            && (family == "inet" || !IPTABLES_NAMES.contains(&name))
+            && let Some(at) = earlier.iter().position(|it| it.name == full_name && it.listing == Listing::Complete)
+        {
+            tables.push(earlier.swap_remove(at));
+            continue;
+        }
+
         let list = |options: &[&str]| nft.run(&[options, &["list", "table", family, name]].concat(), "");
-        let document: Value = list(&["--json"]).ok().and_then(|it| serde_json::from_str(&it).ok()).unwrap_or_default();
+        let document: Value = list(&["--json"]).ok().and_then(|it| parse_json(&it)).unwrap_or_default();
         let objects = document["nftables"].as_array();
         let listing = if objects.is_some() { Listing::Complete } else { Listing::Failed };
         let texts = list(&["--terse", "--handle"]).unwrap_or_default();
@@ -39,9 +58,27 @@ pub(super) fn read(own_table: Option<&str>, known: &[ForeignTable]) -> Result<Ve
             let is_root = |name: &str, chain: &Chain| chain.hook.is_some() || name == DOCKER_USER;
             chains.retain(|name, chain| !(is_root(name, chain) && listed.chains.contains_key(name)));
         }
-        tables.push(ForeignTable { name: format!("nft {family} {name}"), versions, chains, listing });
+        tables.push(ForeignTable { name: full_name, versions, chains, listing });
     }
     Ok(tables)
+}
+
+/// Parses the output of `nft --json`, with each network and each element that has a timeout or a counter as its plain
+/// text. As objects, the elements of a blocklist would take more than a kilobyte each.
+fn parse_json(mut json: &str) -> Option<Value> {
+    let mut compact = String::new();
+    // These patterns cannot occur within a string, where a quote has a backslash before it.
+    let is_wanted = |rest: &str| rest.starts_with(r#"{"elem": {"#) || rest.starts_with(r#"{"prefix": {"#);
+    while let Some((start, _)) = json.match_indices('{').find(|(at, _)| is_wanted(&json[*at..])) {
+        let (before, rest) = json.split_at(start);
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<Value>();
+        let text = plain_text(&values.next()?.ok()?);
+        compact.push_str(before);
+        compact.push_str(&Value::String(text).to_string());
+        json = rest.get(values.byte_offset()..)?;
+    }
+    compact.push_str(json);
+    serde_json::from_str(&compact).ok()
 }
 
 /// Parses a table's JSON objects into chains. `listing` is the same table as text, with each rule's handle at the end
@@ -159,5 +196,22 @@ fn plain_text(value: &Value) -> String {
         plain_text(&element["val"])
     } else {
         value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn elements_with_details_are_parsed_as_plain_text() {
+        let listing = r#"{"comment": "{\"elem\": {", "log": {"prefix": "x"}, "elem": ["192.0.2.1",
+            {"elem": {"val": "192.0.2.2", "timeout": 60}}, {"prefix": {"addr": "10.0.0.0", "len": 8}},
+            [{"elem": {"val": {"prefix": {"addr": "fd00::", "len": 8}}, "expires": 1}}, {"drop": null}]]}"#;
+        let elements = json!(["192.0.2.1", "192.0.2.2", "10.0.0.0/8", ["fd00::/8", {"drop": null}]]);
+        let expected = json!({"comment": "{\"elem\": {", "log": {"prefix": "x"}, "elem": elements});
+        assert_eq!(parse_json(listing), Some(expected));
     }
 }

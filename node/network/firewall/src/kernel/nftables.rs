@@ -2,7 +2,7 @@
 
 use std::io;
 
-use dunlin_netlink::{Attributes, Body, Socket};
+use dunlin_netlink::{Attributes, Body, SockProtocol, Socket};
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
 const GET_TABLE: u16 = SUBSYSTEM | libc::NFT_MSG_GETTABLE as u16;
@@ -10,9 +10,11 @@ const GET_RULE: u16 = SUBSYSTEM | libc::NFT_MSG_GETRULE as u16;
 const GET_GENERATION: u16 = SUBSYSTEM | libc::NFT_MSG_GETGEN as u16;
 const HEADER_LENGTH: usize = 4;
 const GENERATION_ID: u16 = 1;
-/// The attribute that names the table, in messages about tables and about rules.
+/// The attribute that names the table, in messages about a table and about anything in it.
 const TABLE_NAME: u16 = 1;
 const TABLE_HANDLE: u16 = 4;
+/// How often the list of tables is requested if transactions interrupt it. A guess.
+const DUMP_ATTEMPTS: usize = 10;
 
 /// The kind of packets that a table sees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,6 +57,52 @@ pub(crate) fn count_rules(socket: &mut Socket, family: Family, table: &str) -> i
     let mut count = 0;
     let is_consistent = socket.dump(GET_RULE, &select(family, table), |_| count += 1)?;
     Ok(is_consistent.then_some(count))
+}
+
+/// Lists the family and the name of each table that sees IP packets. `nft list tables` would also fetch the elements of
+/// all sets.
+pub(crate) fn list_ip_tables(socket: &mut Socket) -> io::Result<Vec<(&'static str, String)>> {
+    for _ in 0..DUMP_ATTEMPTS {
+        let mut tables = Vec::new();
+        let is_consistent = socket.dump(GET_TABLE, &Body::new(&[0; HEADER_LENGTH]), |body| {
+            tables.extend(parse_ip_table(body).map(|(family, name)| (family, name.to_owned())));
+        })?;
+        if is_consistent {
+            return Ok(tables);
+        }
+    }
+    Err(io::ErrorKind::Interrupted.into())
+}
+
+/// Receives the kernel's notifications of all changes to nftables.
+#[derive(Debug)]
+pub(crate) struct Notifications(Socket);
+
+impl Notifications {
+    pub(crate) fn subscribe() -> io::Result<Self> {
+        Socket::subscribe_to(SockProtocol::NetlinkNetFilter, 1 << (libc::NFNLGRP_NFTABLES - 1)).map(Self)
+    }
+
+    /// Calls `visit` with the table's name for each change to a table that sees IP packets. Returns false if it may
+    /// have missed some.
+    pub(crate) fn receive(&mut self, mut visit: impl FnMut(&str)) -> bool {
+        self.0.receive_notifications(|body| {
+            if let Some((_, name)) = parse_ip_table(body) {
+                visit(name);
+            }
+        })
+    }
+}
+
+/// The family and the name of the table that a message is about, if that table sees IP packets.
+fn parse_ip_table(body: &[u8]) -> Option<(&'static str, &str)> {
+    let family = match i32::from(*body.first()?) {
+        libc::NFPROTO_IPV4 => "ip",
+        libc::NFPROTO_IPV6 => "ip6",
+        libc::NFPROTO_INET => "inet",
+        _ => return None,
+    };
+    Some((family, Attributes::after(HEADER_LENGTH, body).text(TABLE_NAME)?))
 }
 
 fn select(family: Family, table: &str) -> Body {

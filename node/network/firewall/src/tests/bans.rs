@@ -84,6 +84,16 @@ impl Entrances {
         assert!(wrong.is_empty(), "{wrong:?}\n{}", self.lab.one.net.run("nft list table inet dunlin-1a2b-bans || :"));
     }
 
+    /// Applies the plan and repairs. Returns the arguments and the input of the programs that this has run.
+    fn record_programs(&mut self) -> String {
+        let host = &mut self.lab.one;
+        host.net.enter(|| {
+            host.firewall.apply(&host.plan).expect("the plan applies");
+            host.firewall.repair().expect("the repair works");
+            crate::program::RUNS.take().join("\n")
+        })
+    }
+
     fn has_table(&self) -> bool {
         self.lab.one.net.run("nft list tables").contains("-bans")
     }
@@ -236,6 +246,72 @@ END",
     }
     host.change("nft 'flush chain inet zones dispatch; add element inet zones banned { fd00::8-fd00::a }'");
     host.expect_closed(&[ROUTE_6, FAR_PORT_6]);
+}
+
+/// A table of CrowdSec's shape, with an empty list.
+const BLOCKLIST: &str = "nft 'add table ip crowdsec; add set ip crowdsec banned { type ipv4_addr; flags timeout; }
+    add chain ip crowdsec input { type filter hook input priority -10; }
+    add rule ip crowdsec input ip saddr @banned drop'";
+
+#[test]
+fn blocklist_is_neither_read_nor_written_for_a_change_elsewhere() {
+    let mut host = lab!(Entrances::new());
+    host.change(&format!("{BLOCKLIST}; nft 'add element ip crowdsec banned {{ 192.0.2.9 timeout 1h }}'"));
+    let table = host.lab.one.net.run("nft list table inet dunlin-1a2b-bans");
+    assert!(!table.contains("interval"), "{table}");
+
+    host.lab.one.plan.ingress.bindings.insert(Port { protocol: Protocol::Tcp, number: 84 }, 80);
+    let programs = host.record_programs();
+    assert!(programs.contains("tcp . 84"), "{programs}");
+    assert!(!programs.contains("add element inet dunlin-1a2b-bans"), "{programs}");
+    assert!(!programs.contains("192.0.2.9"), "{programs}");
+
+    host.lab.one.net.run("iptables -A DOCKER -p tcp --dport 84 -j ACCEPT");
+    let programs = host.record_programs();
+    assert!(!programs.contains("list table"), "{programs}");
+    host.expect_closed(&IPV4);
+
+    host.change("nft 'delete element ip crowdsec banned { 192.0.2.9 }'");
+    host.expect_closed(&[]);
+}
+
+#[test]
+fn ban_holds_if_its_notification_is_lost() {
+    let mut host = lab!(Entrances::new());
+    host.change(BLOCKLIST);
+    // The kernel drops the notifications that exceed the socket's buffer.
+    host.change(
+        "nft 'add table ip flood; add set ip flood ports { type inet_service; }'
+         echo \"add element ip flood ports { $(seq -s , 20000) }\" | nft -f -
+         nft 'add element ip crowdsec banned { 192.0.2.9 }'",
+    );
+    host.expect_closed(&IPV4);
+}
+
+#[test]
+fn list_of_addresses_and_networks_matches_both_kinds() {
+    let mut host = lab!(Entrances::new());
+    host.change(BLOCKLIST);
+    let cases: [(&str, &[&str]); 4] = [
+        ("ip saddr { 192.0.2.9, 198.51.100.0/24 }", &IPV4),
+        ("ip saddr { 192.0.2.8/30, 198.51.100.1 }", &IPV4),
+        ("ip saddr 192.0.2.0/24 ip saddr != { 192.0.2.9, 198.51.100.0/24 }", &[]),
+        ("ip saddr 192.0.2.0/24 ip saddr != { 192.0.2.8/30, 198.51.100.1 }", &[]),
+    ];
+    for (conditions, closed) in cases {
+        host.change(&format!("nft 'flush chain ip crowdsec input; add rule ip crowdsec input {conditions} drop'"));
+        host.expect_closed(closed);
+    }
+}
+
+#[test]
+fn ban_of_a_containers_port_follows_a_new_published_port() {
+    let mut host = lab!(Entrances::new());
+    host.change("iptables -I DOCKER-USER -s 192.0.2.9 -p tcp --dport 9000 -j DROP");
+    assert!(!host.has_table());
+    host.lab.one.plan.ingress.bindings.insert(Port { protocol: Protocol::Tcp, number: 84 }, 9000);
+    host.lab.one.apply();
+    assert!(host.has_table());
 }
 
 #[test]
