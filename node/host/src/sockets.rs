@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use dunlin_gossip::model::Protocol;
 use dunlin_netlink::{Body, SockProtocol, bytes_at};
+use nix::sched::{CloneFlags, setns};
 
 // The kernel's states of sockets.
 const TCP_LISTEN: u8 = 10;
@@ -39,7 +40,12 @@ pub fn list(protocol: Protocol) -> Vec<Socket> {
 /// The listening TCP sockets or the UDP sockets in the network namespace of a process. Empty if the process is gone.
 #[must_use]
 pub fn list_in_namespace_of(pid: u32, protocol: Protocol) -> Vec<Socket> {
-    read_tables(&pid.to_string(), protocol)
+    let read = || read_tables(&pid.to_string(), protocol);
+    match protocol {
+        // Only root may enter the namespace.
+        Protocol::Tcp => query_tcp_listeners_of(pid).unwrap_or_else(|_| read()),
+        Protocol::Udp => read(),
+    }
 }
 
 /// True if a process has one of these sockets open.
@@ -72,6 +78,16 @@ fn query_tcp_listeners() -> io::Result<Vec<Socket>> {
     Ok(sockets)
 }
 
+/// Asks for the listeners in the network namespace of a process. A short-lived thread enters that namespace.
+fn query_tcp_listeners_of(pid: u32) -> io::Result<Vec<Socket>> {
+    let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
+    let query = std::thread::Builder::new().spawn(move || {
+        setns(&namespace, CloneFlags::CLONE_NEWNET)?;
+        query_tcp_listeners()
+    });
+    query?.join().map_err(|_| io::Error::other("a thread has panicked"))?
+}
+
 /// Reads an `inet_diag_msg`.
 fn parse_listener(message: &[u8]) -> Option<Socket> {
     let ip = match i32::from(*message.first()?) {
@@ -85,6 +101,8 @@ fn parse_listener(message: &[u8]) -> Option<Socket> {
 
 /// Reads the tables of a process, which is an id or `self`.
 fn read_tables(process: &str, protocol: Protocol) -> Vec<Socket> {
+    #[cfg(test)]
+    tests::TABLE_READS.set(tests::TABLE_READS.get() + 1);
     let mut sockets = Vec::new();
     for suffix in ["", "6"] {
         let Ok(table) = File::open(format!("/proc/{process}/net/{}{suffix}", protocol.as_str())) else { continue };
@@ -134,9 +152,36 @@ impl Socket {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::net::{TcpListener, UdpSocket};
+    use std::process::Command;
+
+    use nix::sched::unshare;
 
     use super::*;
+
+    thread_local! {
+        /// How often this thread has read the tables in `/proc`.
+        pub(super) static TABLE_READS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    #[test]
+    fn listener_in_another_namespace_is_found_without_the_tables_of_proc() {
+        let start = || {
+            unshare(CloneFlags::CLONE_NEWNET).ok()?;
+            Some((TcpListener::bind("0.0.0.0:80").unwrap(), Command::new("sleep").arg("600").spawn().unwrap()))
+        };
+        let Some((_listener, mut child)) = std::thread::spawn(start).join().unwrap() else {
+            return dunlin_test_host::skip_test("listener_in_another_namespace_is_found", "it needs root");
+        };
+        let _outside = TcpListener::bind("127.3.2.4:0").unwrap();
+        let sockets = list_in_namespace_of(child.id(), Protocol::Tcp);
+        child.kill().unwrap();
+        child.wait().unwrap();
+
+        assert_eq!(sockets.iter().map(|socket| socket.port).collect::<Vec<_>>(), [80]);
+        assert_eq!(TABLE_READS.get(), 0);
+    }
 
     #[test]
     fn listener_is_found_with_its_address_and_process() {
