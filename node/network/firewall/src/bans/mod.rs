@@ -20,7 +20,7 @@ use ipnet::{IpNet, Ipv4Net};
 pub(crate) use self::copy::BanCopy;
 use crate::foreign::{self, ForeignTable, Listing};
 use crate::kernel::ipset;
-use crate::kernel::nftables::{Family, Notifications};
+use crate::kernel::nftables::{self, Family, Notifications};
 use crate::table::Table;
 use crate::{Config, Error, LocalFacts};
 
@@ -167,7 +167,10 @@ impl Bans {
 
     /// Brings the table up to date. Call it once a second. Returns true if it has loaded the table.
     pub(crate) fn update(&mut self, config: &Config, socket: &mut Socket) -> Result<bool, Error> {
-        self.receive_notifications(config);
+        let generation = read_generation(socket)?;
+        if !self.receive_notifications(config) {
+            self.record_unknown_change();
+        }
         if self.needs_check {
             // A flush may have deleted the bans too, so a damaged table is not simply loaded again.
             self.needs_build |= self.table.detect_damage(socket)?;
@@ -201,24 +204,42 @@ impl Bans {
             self.table.stage(contents);
         }
         self.has_new_scope = false;
-        self.table.load(socket)
+        self.load(config, socket, generation)
+    }
+
+    /// Loads the table if it is pending. `generation` is that of nftables at the start of this update.
+    fn load(&mut self, config: &Config, socket: &mut Socket, generation: u32) -> Result<bool, Error> {
+        if !self.table.is_pending() {
+            return Ok(false);
+        }
+        if !self.receive_notifications(config) {
+            self.record_unknown_change();
+        }
+        self.table.load(socket)?;
+
+        // A long copy overflows the socket. That hides nothing if no other program has made a change meanwhile.
+        if !self.receive_notifications(config) && read_generation(socket).ok() != Some(generation.wrapping_add(1)) {
+            self.record_unknown_change();
+        }
+        Ok(true)
+    }
+
+    fn record_unknown_change(&mut self) {
+        self.needs_read = true;
+        self.changed_tables = None;
     }
 
     /// Notes which tables other programs have changed. A notification may come after the new generation was seen, so it
-    /// triggers a read by itself.
-    fn receive_notifications(&mut self, config: &Config) {
-        let is_complete = self.notifications.receive(|table| {
+    /// triggers a read by itself. Returns false if some notifications may be lost.
+    fn receive_notifications(&mut self, config: &Config) -> bool {
+        self.notifications.receive(|table| {
             if !table.starts_with(&config.table) {
                 self.needs_read = true;
                 if let Some(changed) = &mut self.changed_tables {
                     changed.insert(table.to_owned());
                 }
             }
-        });
-        if !is_complete {
-            self.needs_read = true;
-            self.changed_tables = None;
-        }
+        })
     }
 
     /// Reads the rules and the ipsets that may have changed.
@@ -226,8 +247,7 @@ impl Bans {
         self.polls_since_read += 1;
         if self.scope.is_empty() {
             self.foreign.clear();
-            self.changed_tables = None;
-            self.needs_read = true;
+            self.record_unknown_change();
         } else if self.needs_read || self.polls_since_read >= INTERVALS_PER_READ {
             let changed = self.changed_tables.as_ref().filter(|_| self.polls_since_read < INTERVALS_PER_READ);
             let is_unchanged = |table: &str| changed.is_some_and(|changed| !changed.contains(table));
@@ -251,6 +271,10 @@ impl Bans {
         }
         Ok(())
     }
+}
+
+fn read_generation(socket: &mut Socket) -> Result<u32, Error> {
+    nftables::generation(socket).map_err(Error::io("ask nftables for changes"))
 }
 
 pub(crate) fn table(config: &Config) -> Table {

@@ -276,6 +276,18 @@ fn blocklist_is_neither_read_nor_written_for_a_change_elsewhere() {
 }
 
 #[test]
+fn long_blocklist_is_not_read_again_after_its_first_copy() {
+    let mut host = lab!(Entrances::new());
+    let addresses: Vec<String> = (0..6_000).map(|number| format!("11.0.{}.{}", number / 256, number % 256)).collect();
+    host.change(&format!("{BLOCKLIST}; nft 'add element ip crowdsec banned {{ {} }}'", addresses.join(",")));
+    assert!(host.has_table());
+
+    host.lab.one.plan.ingress.bindings.insert(Port { protocol: Protocol::Tcp, number: 84 }, 80);
+    let programs = host.record_programs();
+    assert!(!programs.contains("list table"), "{programs}");
+}
+
+#[test]
 fn ban_holds_if_its_notification_is_lost() {
     let mut host = lab!(Entrances::new());
     host.change(BLOCKLIST);
