@@ -86,11 +86,16 @@ impl Notifications {
     /// Calls `visit` with the table's name for each change to a table that sees IP packets. Returns false if it may
     /// have missed some.
     pub(crate) fn receive(&mut self, mut visit: impl FnMut(&str)) -> bool {
-        self.0.receive_notifications(|body| {
+        let is_complete = self.0.receive_notifications(|body| {
             if let Some((_, name)) = parse_ip_table(body) {
                 visit(name);
             }
-        })
+        });
+        if !is_complete {
+            // After an overflow, the kernel silently drops all notifications until the socket is empty.
+            self.0.discard_notifications();
+        }
+        is_complete
     }
 }
 
@@ -112,4 +117,42 @@ fn select(family: Family, table: &str) -> Body {
         Family::Bridge => libc::NFPROTO_BRIDGE,
     };
     Body::new(&[family as u8, 0, 0, 0]).with_text(TABLE_NAME, table)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use nix::sched::{CloneFlags, unshare};
+    use nix::sys::socket::{setsockopt, sockopt};
+
+    use super::*;
+    use crate::program::Program;
+
+    #[test]
+    fn change_is_reported_after_the_overflow_of_a_large_buffer() {
+        if dunlin_test_host::skips_root_test() {
+            return;
+        }
+        let observe = || {
+            unshare(CloneFlags::CLONE_NEWNET).ok()?;
+            let nft = Program::nft().ok()?;
+            let mut notifications = Notifications::subscribe().ok()?;
+            // A host with a high `net.core.rmem_default` queues more than one call receives.
+            setsockopt(&notifications.0, sockopt::RcvBufForce, &(5 << 20)).ok()?;
+            let addresses: Vec<String> = (0..100_000).map(|bits| Ipv4Addr::from_bits(bits).to_string()).collect();
+            let set = format!("set banned {{ type ipv4_addr; elements = {{ {} }}; }}", addresses.join(","));
+            nft.run(&["--file", "-"], &format!("table ip flood {{\n{set}\n}}\n")).unwrap();
+            assert!(!notifications.receive(|_| {}));
+
+            nft.run(&["add table ip late"], "").unwrap();
+            let mut tables = Vec::new();
+            assert!(notifications.receive(|table| tables.push(table.to_owned())));
+            Some(tables)
+        };
+        match std::thread::spawn(observe).join().unwrap() {
+            Some(tables) => assert_eq!(tables, ["late"]),
+            None => dunlin_test_host::skip_test("change_is_reported_after_the_overflow", "it needs root and nft"),
+        }
+    }
 }

@@ -293,8 +293,8 @@ fn ban_holds_if_its_notification_is_lost() {
     host.change(BLOCKLIST);
     // The kernel drops the notifications that exceed the socket's buffer.
     host.change(
-        "nft 'add table ip flood; add set ip flood ports { type inet_service; }'
-         echo \"add element ip flood ports { $(seq -s , 20000) }\" | nft -f -
+        "nft 'add table ip flood; add set ip flood marks { type mark; }'
+         echo \"add element ip flood marks { $(seq -s , 20000) }\" | nft -f -
          nft 'add element ip crowdsec banned { 192.0.2.9 }'",
     );
     host.expect_closed(&IPV4);
