@@ -16,6 +16,7 @@ mod listing;
 mod marks;
 mod open_files;
 mod overlays;
+mod pending_reads;
 mod progress;
 mod recent;
 mod recorder;
@@ -478,6 +479,9 @@ impl Sender {
         let clones_from = uses_clones.then_some(self.clones_from);
         let (round, sources) = self.begin_round(pace);
         let is_complete = Round { clones_from, ..round }.run(sources)?;
+        if pace == Pace::Free {
+            self.read_waiting_files()?;
+        }
         self.is_committed &= self.backlog == 0 && !self.sources.iter().any(Source::has_unsent);
         Ok(is_complete)
     }

@@ -50,6 +50,8 @@ pub(super) struct Followed {
     dirtied: Vec<Range<u64>>,
     /// True if an operation that no range describes may still be in progress. The whole file is read after its end.
     is_in_doubt: bool,
+    /// True while free rounds leave the [first read](super::pending_reads) until the doubt has ended.
+    is_waiting: bool,
     written_at: Instant,
 }
 
@@ -113,6 +115,17 @@ impl Followed {
         self.is_in_doubt = false;
     }
 
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    pub(super) fn end_wait(&mut self, have_calls_ended: bool) {
+        self.is_waiting = false;
+        if have_calls_ended {
+            self.end_doubt();
+        }
+    }
+
     /// Marks these blocks as unread again, because a round has taken them and not finished them.
     fn put_back(&mut self, blocks: &[Range<u32>], block_size: u64) {
         let offset = |index: u32| u64::from(index) * block_size;
@@ -125,6 +138,7 @@ impl Followed {
     fn take(&mut self, block_size: u64, is_frozen: bool) -> Vec<Range<u32>> {
         let index = |index: u64| u32::try_from(index).unwrap_or(u32::MAX);
         self.is_in_doubt &= !is_frozen;
+        self.is_waiting = false;
         match std::mem::replace(&mut self.unread, Unread::Ranges(Vec::new())) {
             Unread::Ranges(ranges) => merge(
                 ranges.iter().map(|it| index(it.start / block_size)..index(it.end.div_ceil(block_size))).collect(),
@@ -246,6 +260,7 @@ impl Source {
                 unread: Unread::All,
                 dirtied: Vec::new(),
                 is_in_doubt: true,
+                is_waiting: self.should_wait_for_calls(round, path, file),
                 written_at: Instant::now(),
             };
             self.followed.insert(path.to_owned(), followed);
@@ -277,6 +292,10 @@ impl Source {
     ) -> Result<(), CopyError> {
         self.update_following(round, path, file, hint);
         self.clones.remove(path);
+        if round.pace == Pace::Free && self.followed.get(path).is_some_and(Followed::is_waiting) {
+            self.deferred.insert(path.to_owned());
+            return Ok(());
+        }
         let label = self.path.join(path);
         let reopened;
         let mut file = file;

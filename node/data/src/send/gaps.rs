@@ -218,6 +218,11 @@ impl Sender {
             if self.omission == Some(Omission::SecondLook) && !self.sources.iter().any(Source::has_work) {
                 return Ok(Search::Found);
             }
+            if budget.pace == Pace::Free {
+                self.read_waiting_files()?;
+                // No gap may be found while another file has begun to wait.
+                self.sources.iter_mut().for_each(Source::recall_deferred);
+            }
         }
         Ok(Search::Busy)
     }

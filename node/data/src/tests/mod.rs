@@ -8,6 +8,7 @@ mod deletions;
 mod disks;
 mod exact;
 mod file_systems;
+mod first_reads;
 mod foreign;
 mod holds;
 mod limited_hosts;
