@@ -15,6 +15,7 @@ mod receive;
 mod rehearsal;
 mod reservations;
 mod room;
+mod scrub;
 mod tally;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -110,6 +111,8 @@ pub struct GroupCopy {
     /// The folders above the host paths of the last cut, as they were on its home.
     parents: Mutex<ParentsByRoot>,
     history_error: Mutex<Option<String>>,
+    /// The work that the last complete scrub of the history has done.
+    scrubbed: Mutex<Option<scrub::Scope>>,
     /// When an hourly point last lacked room, and the free bytes then. None once a point has gone.
     shortage: Mutex<Option<(std::time::Instant, u64)>>,
     /// The boot of the home from which the last cut is, if this process has received that.
@@ -171,6 +174,7 @@ impl GroupCopy {
             ledger: Mutex::new(ledger),
             parents: Mutex::new(parents),
             history_error: Mutex::default(),
+            scrubbed: Mutex::default(),
             shortage: Mutex::default(),
             home_boot: Mutex::default(),
             tail_obstacle: Mutex::default(),

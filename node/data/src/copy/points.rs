@@ -17,7 +17,7 @@ use super::room::RESCUED;
 use super::{CopiedRoot, Cut, DuePoint, Files, GroupCopy};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::backup::Target;
-use crate::history::{FolderStorage, History, Point, PointKind, Storage as _, send_volumes};
+use crate::history::{FolderStorage, History, Point, PointKind, Reuse, Storage as _, send_volumes};
 use crate::old_copy::find_last_change;
 use crate::parents::{Parents, ParentsByRoot};
 use crate::staging::{DATA, find_device};
@@ -72,7 +72,8 @@ impl GroupCopy {
             return Ok(());
         }
         if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
-            return Ok(());
+            // That point may have trusted its packs, and the copy may go next.
+            return if kind == PointKind::Last { self.scrub(Wall(u64::MAX), None) } else { Ok(()) };
         }
         let saved = if kind == PointKind::Hourly { self.save_hourly() } else { self.save_point(kind) };
         match saved {
@@ -87,6 +88,18 @@ impl GroupCopy {
     /// # Errors
     /// There is no whole cut with roots for this kind of point, or the repository cannot be written.
     pub fn save_point(&self, kind: PointKind) -> Result<Point, CopyError> {
+        self.save_point_reusing(kind, Reuse::choose(kind))
+    }
+
+    /// Saves the last cut as a point that a user waits for. The copy stays, so the point trusts verified packs.
+    ///
+    /// # Errors
+    /// There is no whole cut with protected roots, or the repository cannot be written.
+    pub fn save_requested_point(&self) -> Result<Point, CopyError> {
+        self.save_point_reusing(PointKind::Last, Reuse::Verified)
+    }
+
+    fn save_point_reusing(&self, kind: PointKind, reuse: Reuse) -> Result<Point, CopyError> {
         self.change_history(|history| {
             let mut files = self.files.lock();
             // A cut that arrives in between makes the point newer than it says.
@@ -110,7 +123,8 @@ impl GroupCopy {
                 || kind == PointKind::Hourly && (self.waiting.load(Ordering::Relaxed) > 0 || self.has_reservations());
             // The marks must not be earlier than the files, or a fork could pass for an ancestor.
             let marks = self.cut().ok_or(CopyError::Incomplete)?.list_marks();
-            let point = history.save(
+            let point = history.save_reusing(
+                reuse,
                 Point { marks, ..Point::new(cut.at, kind) },
                 &self.host,
                 &roots,

@@ -8,7 +8,7 @@ use super::ledger::Ledger;
 use super::points::list_protected;
 use super::{Cut, DuePoint, GroupCopy};
 use crate::error::CopyError;
-use crate::history::{History, Point, PointKind};
+use crate::history::{History, Point, PointKind, Reuse};
 
 /// A cut that has yet to become a point.
 #[derive(Clone, Debug)]
@@ -81,7 +81,8 @@ impl GroupCopy {
         if history.list_points()?.iter().all(|point| point.precedes_update != precedes_update) {
             cut.check_present()?;
             let new = Point { marks: cut.list_marks(), precedes_update, ..Point::new(cut.at, PointKind::Last) };
-            history.save(new, &self.host, &list_protected(&cut), self.list_parents(), &|| false)?;
+            let roots = list_protected(&cut);
+            history.save_reusing(Reuse::Verified, new, &self.host, &roots, self.list_parents(), &|| false)?;
         }
         self.reservations.lock().pop_front();
         Ok(())

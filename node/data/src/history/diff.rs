@@ -1,4 +1,4 @@
-//! Lists the files in which two points differ. It reads only their trees.
+//! Lists the files in which two points differ. It reads chunks only where their sizes differ.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use dunlin_gossip::model::{ChangedFiles, VolumeName};
 
 use super::format::{Id, Node, locate};
-use super::packs::Index;
+use super::packs::{Blob, BlobType, Index};
 use super::read::find_root;
 use crate::error::CopyError;
 
@@ -34,9 +34,14 @@ pub(super) fn list_changes(
     while let Some((path, pair)) = pending.pop() {
         let [one, other] = pair.each_ref().map(|node| {
             let file = node.as_ref().filter(|node| node.subtree.is_none())?;
-            Some((file.kind, &file.content, file.link_target()))
+            Some(((file.kind, file.size, file.link_target()), file.content.as_deref().unwrap_or_default()))
         });
-        if one != other {
+        let is_equal = match (one, other) {
+            (Some(one), Some(other)) => one.0 == other.0 && have_equal_bytes(index, one.1, other.1)?,
+            (None, None) => true,
+            (Some(_), None) | (None, Some(_)) => false,
+        };
+        if !is_equal {
             changes.add(&path.to_string_lossy());
         }
 
@@ -46,6 +51,37 @@ pub(super) fn list_changes(
         }
     }
     Ok(changes)
+}
+
+/// Compares the contents of two files of one size. A point can have a chunk whole that another has as pages.
+fn have_equal_bytes<'a>(index: &Index<'_>, mut one: &'a [Id], mut other: &'a [Id]) -> Result<bool, CopyError> {
+    let measure = |id: &Id| index.locate(BlobType::Data, *id).map(Blob::plain_length);
+    // The bytes that were read from `one`, and that `other` has yet to match.
+    let mut ahead = Vec::new();
+    while let Some(id) = other.split_off_first() {
+        if ahead.is_empty() {
+            let Some(first) = one.split_off_first() else { return Ok(false) };
+            if first == id {
+                continue;
+            }
+            if measure(first)? == measure(id)? {
+                return Ok(false);
+            }
+            ahead = index.read(BlobType::Data, *first)?.plain;
+        }
+
+        let mut bytes = index.read(BlobType::Data, *id)?.plain;
+        if bytes.len() > ahead.len() {
+            // The sides change roles, so that `one` stays ahead.
+            std::mem::swap(&mut bytes, &mut ahead);
+            std::mem::swap(&mut one, &mut other);
+        }
+        if !ahead.starts_with(&bytes) {
+            return Ok(false);
+        }
+        ahead.drain(..bytes.len());
+    }
+    Ok(ahead.is_empty() && one.is_empty())
 }
 
 fn read_children(index: &Index<'_>, trees: [Option<Id>; 2]) -> Result<BTreeMap<OsString, Pair>, CopyError> {

@@ -12,14 +12,17 @@ mod crypto;
 mod diff;
 mod format;
 mod packs;
+mod pages;
 mod prune;
 mod read;
 mod repository;
 pub(crate) mod room;
 mod save;
+mod scrub;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod verified;
 pub(crate) mod witness;
 
 use std::collections::BTreeSet;
@@ -39,15 +42,19 @@ use self::format::{Id, Snapshot};
 pub(crate) use self::read::send_volumes;
 use self::repository::{DATA, INDEX, Location, Repository, SNAPSHOTS};
 pub(crate) use self::save::Room;
+pub(crate) use self::scrub::Findings;
 pub use self::storage::{FolderStorage, Storage};
+pub(crate) use self::verified::Reuse;
 use crate::error::{AtPath as _, CopyError};
 use crate::parents::ParentsByRoot;
 
-/// The size of a chunk in bytes. Each changed page of a database adds a whole chunk to the history.
+/// The size of a chunk in bytes. A file that changes in place has [smaller ones](pages).
 const CHUNK: u64 = 64 * 1024;
 /// Files beside the repository with one id a line: the suspect points, and the points whose marks are dismissed.
 const SUSPECT: &str = "suspect";
 const DISMISSED: &str = "dismissed";
+/// The file with the ids of the points that have damage which the copy could not repair.
+const INCOMPLETE: &str = "incomplete";
 const REPOSITORY: &str = "repository";
 const PASSWORD: &str = "password";
 
@@ -60,6 +67,12 @@ pub enum HistoryError {
     /// No pack holds the blob with this id.
     #[error("the repository is damaged: the object {0} is missing")]
     Missing(String),
+    /// The points with these ids need a damaged blob.
+    #[error(
+        "damaged points cannot be restored whole: {}; check the disk, and delete them with `dunlin volume history`",
+        .0.iter().map(|id| id.get(..8).unwrap_or(id)).collect::<Vec<_>>().join(", ")
+    )]
+    Incomplete(Vec<String>),
     /// The blob with this id is intact, but does not describe a valid folder.
     #[error("the repository is damaged: the object {0} describes no valid folder")]
     InvalidTree(String),
@@ -143,7 +156,7 @@ impl History {
     }
 
     pub(crate) fn list_points(&self) -> Result<Vec<Point>, CopyError> {
-        let suspects = self.read_ids(SUSPECT)?;
+        let suspects = &self.read_ids(SUSPECT)? | &self.read_ids(INCOMPLETE)?;
         let dismissed = self.read_ids(DISMISSED)?;
         let mut points = Vec::new();
         for id in self.repository.list(SNAPSHOTS)? {
@@ -188,6 +201,20 @@ impl History {
         parents: ParentsByRoot,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Point, CopyError> {
+        let reuse = Reuse::choose(new.kind);
+        self.save_reusing(reuse, new, host, roots, parents, is_cancelled)
+    }
+
+    /// Saves a point as [`Self::save`] does, but reads the stored chunks that `reuse` does not cover.
+    pub(crate) fn save_reusing(
+        &mut self,
+        reuse: Reuse,
+        new: Point,
+        host: &str,
+        roots: &[(VolumeName, PathBuf)],
+        parents: ParentsByRoot,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Point, CopyError> {
         let saved_at = save::read_clock();
         let points = self.list_points()?;
         let previous = points.iter().filter(|point| point.saved_at <= saved_at).max_by_key(|point| point.saved_at);
@@ -195,7 +222,7 @@ impl History {
             Some(point) => Some((self.load_snapshot(parse_id(&point.id)?)?.tree, point.saved_at)),
             None => None,
         };
-        let (tree, bytes) = save::save_roots(&self.repository, roots, &new, previous, is_cancelled)?;
+        let (tree, bytes) = save::save_roots(&self.repository, roots, &new, reuse, previous, is_cancelled)?;
         let volumes = roots.iter().map(|(volume, _)| volume.clone()).collect();
         let point = Point { saved_at, volumes, bytes, ..new };
         let id = self.repository.store(SNAPSHOTS, &Snapshot::new(&point, host, tree, parents))?;

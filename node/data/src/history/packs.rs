@@ -185,14 +185,8 @@ impl<'a> Index<'a> {
 
     /// Decrypts and verifies the stored bytes of a copy.
     pub(super) fn open(&self, blob: &Blob, sealed: &[u8]) -> Result<Content, CopyError> {
-        let content = self.repository.key.unseal(sealed).and_then(|bytes| match blob.uncompressed_length {
-            0 => Some(Content { plain: bytes, compressed: None }),
-            length => {
-                Some(Content { plain: zstd::bulk::decompress(&bytes, length as usize).ok()?, compressed: Some(bytes) })
-            }
-        });
         let damaged = || HistoryError::Damaged(self.repository.locate(DATA, self.packs[blob.pack as usize].id)).into();
-        content.filter(|content| Id::of(&content.plain) == blob.id).ok_or_else(damaged)
+        open_blob(self.repository, blob, sealed).ok_or_else(damaged)
     }
 
     /// Reads and verifies one copy.
@@ -260,6 +254,22 @@ impl<'a> Index<'a> {
         self.repository.remove(INDEX, &packs.clone().filter_map(|pack| pack.index_file).collect::<Vec<_>>())?;
         self.repository.remove(DATA, &packs.map(|pack| pack.id).collect::<Vec<_>>())
     }
+}
+
+/// Decrypts and verifies the stored bytes of a blob.
+fn open_blob(repository: &Repository, blob: &Blob, sealed: &[u8]) -> Option<Content> {
+    let bytes = repository.key.unseal(sealed)?;
+    let content = match blob.uncompressed_length {
+        0 => Content { plain: bytes, compressed: None },
+        length => Content { plain: zstd::bulk::decompress(&bytes, length as usize).ok()?, compressed: Some(bytes) },
+    };
+    (Id::of(&content.plain) == blob.id).then_some(content)
+}
+
+/// True if the header of a pack and all its blobs are intact.
+pub(super) fn is_pack_intact(repository: &Repository, pack: &[u8]) -> bool {
+    let is_intact = |blob: &Blob| open_blob(repository, blob, blob.slice(pack, 0)).is_some();
+    parse_header(repository, pack).is_some_and(|blobs| blobs.iter().all(is_intact))
 }
 
 fn parse_header(repository: &Repository, pack: &[u8]) -> Option<Vec<Blob>> {

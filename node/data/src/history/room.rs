@@ -9,6 +9,7 @@ use dunlin_gossip::model::VolumeName;
 
 use super::format::{Id, Node, locate};
 use super::packs::{BlobType, Index};
+use super::pages::{PAGE, find_unsaved};
 use super::read::find_root;
 use super::repository::LEVEL;
 use super::save::LONG_HOLE;
@@ -43,7 +44,7 @@ impl History {
 fn measure_root(index: &Index<'_>, top: Id, root: &VolumeName) -> Result<u64, CopyError> {
     let no_volume = || HistoryError::NoVolume(root.clone());
     let (_, node) = find_root(index, top, &locate(root).ok_or_else(no_volume)?)?.ok_or_else(no_volume)?;
-    let holes = [CHUNK, LONG_HOLE].map(|length| Id::of(&vec![0; length as usize]));
+    let holes = [PAGE, CHUNK, LONG_HOLE].map(|length| Id::of(&vec![0; length as usize]));
 
     let mut bytes = 0;
     let mut linked = HashSet::new();
@@ -85,8 +86,8 @@ fn measure_tree(place: &Path, saved: Option<&Index<'_>>) -> Result<TreeSize, Cop
             let read = entry.open_for_reading().and_then(|file| file.read_at(&mut sample, offset));
             let length = read.at(&place.join(path))?;
             let chunk = &sample[..length];
-            let is_saved = saved.is_some_and(|index| index.locate(BlobType::Data, Id::of(chunk)).is_ok());
-            let packed = if is_saved { 0 } else { zstd::bulk::compress(chunk, LEVEL).at(place)?.len().min(length) };
+            let unsaved = saved.map_or_else(|| chunk.to_vec(), |index| find_unsaved(index, chunk));
+            let packed = zstd::bulk::compress(&unsaved, LEVEL).at(place)?.len().min(unsaved.len());
             let stride = (next_sample / SAMPLE_DIVISOR).max(CHUNK);
             size.packed += stride * packed as u64 / length.max(1) as u64;
             next_sample += stride;

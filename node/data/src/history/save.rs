@@ -11,7 +11,9 @@ use zstd::bulk::Compressor;
 
 use super::format::{Id, Node, NodeType, Time, locate};
 use super::packs::{BlobType, Index, NewPack};
+use super::pages::{count_spare_pages, has_pages};
 use super::repository::{LEVEL, Repository};
+use super::verified::{Reuse, Verifier};
 use super::{CHUNK, HistoryError, Point, PointKind};
 use crate::blocks::{Blocks, count_bytes};
 use crate::error::{AtPath as _, CopyError};
@@ -54,11 +56,12 @@ pub(super) fn save_roots(
     repository: &Repository,
     roots: &[(VolumeName, PathBuf)],
     new: &Point,
+    reuse: Reuse,
     previous: Option<(Id, Wall)>,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<(Id, u64), CopyError> {
     let roots = sort_roots(roots)?;
-    let mut store = Store::open(repository, new.kind != PointKind::Hourly, is_cancelled)?;
+    let mut store = Store::open(repository, reuse, is_cancelled)?;
     if new.kind == PointKind::Hourly && !new.precedes_deletion {
         store.margin = Room::measure(&repository.location.label)?.margin as usize;
     }
@@ -101,15 +104,17 @@ fn sort_roots(roots: &[(VolumeName, PathBuf)]) -> Result<Vec<(PathBuf, &Path)>, 
 pub(super) struct Store<'a> {
     repository: &'a Repository,
     pub(super) index: Index<'a>,
-    /// True if a stored chunk counts only once it is verified. Trees always do.
-    verifies_data: bool,
+    /// Decides which stored chunks count. A stored tree counts only once it is read.
+    verifier: Verifier<'a>,
+    /// The number of small chunks that new data may still add.
+    pub(super) spare_pages: usize,
     /// The bytes that stay free above the disk's reserve.
     margin: usize,
     is_cancelled: &'a dyn Fn() -> bool,
     compressor: Compressor<'static>,
     /// The open pack for each type of blob.
     packs: [NewPack; 2],
-    /// The blobs that this save has added or verified.
+    /// The blobs that this save has added, and the trees that it has verified.
     known: HashSet<(BlobType, Id)>,
     /// The blobs of zeros that this save has added, by length.
     zeros: HashMap<u64, Id>,
@@ -118,7 +123,7 @@ pub(super) struct Store<'a> {
 impl<'a> Store<'a> {
     pub(super) fn open(
         repository: &'a Repository,
-        verifies_data: bool,
+        reuse: Reuse,
         is_cancelled: &'a dyn Fn() -> bool,
     ) -> Result<Self, CopyError> {
         repository.remove_partial_files()?;
@@ -126,8 +131,9 @@ impl<'a> Store<'a> {
         index.repair()?;
         Ok(Self {
             repository,
+            spare_pages: count_spare_pages(&index),
             index,
-            verifies_data,
+            verifier: Verifier::new(repository, reuse),
             margin: 0,
             is_cancelled,
             compressor: Compressor::new(LEVEL).at(&repository.location.label)?,
@@ -142,19 +148,26 @@ impl<'a> Store<'a> {
         let tree = self.add(BlobType::Tree, top)?;
         self.flush(BlobType::Data)?;
         self.flush(BlobType::Tree)?;
+        self.verifier.finish();
         Ok(tree)
     }
 
-    fn check_cancelled(&self) -> Result<(), CopyError> {
+    pub(super) fn check_cancelled(&self) -> Result<(), CopyError> {
         if (self.is_cancelled)() { Err(CopyError::Cancelled) } else { Ok(()) }
     }
 
-    fn has(&mut self, kind: BlobType, id: Id) -> bool {
+    /// True if the repository has a chunk, which may be damaged.
+    pub(super) fn is_listed(&self, id: Id) -> bool {
+        self.known.contains(&(BlobType::Data, id)) || !self.index.find(BlobType::Data, id).is_empty()
+    }
+
+    pub(super) fn has(&mut self, kind: BlobType, id: Id) -> bool {
         if self.known.contains(&(kind, id)) {
             return true;
         }
-        if kind == BlobType::Data && !self.verifies_data {
-            return !self.index.find(kind, id).is_empty();
+        if kind == BlobType::Data {
+            let copies = &self.index.blobs[self.index.find(kind, id)];
+            return copies.iter().any(|copy| self.verifier.accepts(&self.index, copy));
         }
         let is_intact = self.index.read(kind, id).is_ok();
         self.known.extend(is_intact.then_some((kind, id)));
@@ -173,7 +186,11 @@ impl<'a> Store<'a> {
 
     pub(super) fn add(&mut self, kind: BlobType, plain: &[u8]) -> Result<Id, CopyError> {
         self.check_cancelled()?;
-        let id = Id::of(plain);
+        self.add_hashed(kind, Id::of(plain), plain)
+    }
+
+    /// Adds a blob whose id the caller has computed.
+    pub(super) fn add_hashed(&mut self, kind: BlobType, id: Id, plain: &[u8]) -> Result<Id, CopyError> {
         if self.has(kind, id) {
             return Ok(id);
         }
@@ -189,7 +206,7 @@ impl<'a> Store<'a> {
         Ok(id)
     }
 
-    fn flush(&mut self, kind: BlobType) -> Result<(), CopyError> {
+    pub(super) fn flush(&mut self, kind: BlobType) -> Result<(), CopyError> {
         let pack = &mut self.packs[kind as usize];
         self.repository.check_room(pack.bytes.len() + self.margin)?;
         pack.flush(self.repository)
@@ -210,17 +227,22 @@ impl<'a> Store<'a> {
         Ok(())
     }
 
-    fn add_file(&mut self, entry: &Entry, label: &Path) -> Result<Vec<Id>, CopyError> {
+    fn add_file(&mut self, entry: &Entry, label: &Path, previous: Option<&Node>) -> Result<Vec<Id>, CopyError> {
         let size = entry.metadata.size();
         if size > MAX_FILE {
             return Err(HistoryError::TooLarge(label.to_owned()).into());
         }
         let mut content = Vec::new();
         let mut end = 0;
+        let has_pages = has_pages(&self.index, size, previous);
         let mut blocks = Blocks::open(entry, CHUNK).at(label)?;
         while let Some((offset, bytes)) = blocks.next().at(label)? {
             self.add_zeros(offset - end, &mut content)?;
-            content.push(self.add(BlobType::Data, bytes)?);
+            if has_pages {
+                self.add_pages(bytes, &mut content)?;
+            } else {
+                content.push(self.add(BlobType::Data, bytes)?);
+            }
             end = offset + bytes.len() as u64;
         }
         // `Blocks` does not tell a lost end from a hole.
@@ -299,10 +321,10 @@ impl Saver<'_> {
         }
         let stamp = |node: &Node| (node.size, node.mtime, node.ctime, node.inode);
         let previous = self.innermost().take_previous(node);
-        let unchanged = previous.filter(|old| stamp(old) == stamp(node) && old.ctime < self.settled);
-        let content = match unchanged.and_then(|old| old.content) {
-            Some(content) if self.store.has_all(&content)? => content,
-            _ => self.store.add_file(entry, label)?,
+        let unchanged = previous.as_ref().filter(|old| stamp(old) == stamp(node) && old.ctime < self.settled);
+        let content = match unchanged.and_then(|old| old.content.as_ref()) {
+            Some(content) if self.store.has_all(content)? => content.clone(),
+            _ => self.store.add_file(entry, label, previous.as_ref())?,
         };
         if entry.has_other_names() {
             self.linked.insert(entry.identity(), content.clone());

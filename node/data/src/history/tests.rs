@@ -1,6 +1,7 @@
 //! Tests of the history, on real files and against restic itself.
 
 mod backups;
+mod pages;
 
 use std::assert_matches;
 use std::cell::Cell;
@@ -246,6 +247,7 @@ fn file_is_read_again_unless_its_stamp_is_equal_and_old() {
             &fixture.history.repository,
             &roots,
             &Point::new(Wall(0), PointKind::Hourly),
+            Reuse::Listed,
             previous,
             &|| false,
         )

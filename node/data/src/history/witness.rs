@@ -6,9 +6,9 @@ use std::path::Path;
 use dunlin_gossip::model::VolumeName;
 
 use super::format::{Id, Node, locate};
-use super::packs::Index;
+use super::packs::{BlobType, Index};
 use super::read::find_root;
-use super::{CHUNK, History, open_repository, parse_id};
+use super::{History, open_repository, parse_id};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::Entry;
 
@@ -42,16 +42,20 @@ impl Witness<'_> {
         let Some(place) = locate(root) else { return Ok(None) };
         let Some((_, saved)) = find_root(&self.index, self.tree, &place.join(path))? else { return Ok(None) };
         let present = Node::read(&saved.name.0, file).at(path)?;
-        let content = saved.content.unwrap_or_default();
-        // After a long hole, the place of a chunk does not follow from its offset.
-        let has_even_chunks = content.len() as u64 == saved.size.div_ceil(CHUNK);
-        if saved.size != present.size || saved.mtime != present.mtime || !has_even_chunks {
+        if saved.size != present.size || saved.mtime != present.mtime {
             return Ok(None);
         }
 
-        let start = offset - offset % CHUNK;
-        let mut chunk = vec![0; present.size.saturating_sub(start).min(CHUNK) as usize];
-        file.open_for_reading().and_then(|file| file.read_exact_at(&mut chunk, start)).at(path)?;
-        Ok(content.get((offset / CHUNK) as usize).map(|id| *id == Id::of(&chunk)))
+        let mut start = 0;
+        for id in saved.content.into_iter().flatten() {
+            let length = self.index.locate(BlobType::Data, id)?.plain_length();
+            if offset < start + length {
+                let mut chunk = vec![0; length as usize];
+                file.open_for_reading().and_then(|file| file.read_exact_at(&mut chunk, start)).at(path)?;
+                return Ok(Some(id == Id::of(&chunk)));
+            }
+            start += length;
+        }
+        Ok(None)
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 const BLOCKS: u64 = 256;
 
 /// The bytes that this thread has read.
-fn count_read() -> u64 {
+pub(super) fn count_read() -> u64 {
     let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
     counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
 }

@@ -19,6 +19,7 @@ pub(crate) mod model;
 mod old_copies;
 mod parents;
 mod resuming;
+mod scrubs;
 mod tails;
 mod ways;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dunlin_core::contract::{CopyAtRest, MoveFailure};
 use dunlin_core::data::copies::Goal;
 use dunlin_core::view::mounts::is_within;
-use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, Parents, Point, PointKind};
+use dunlin_data::{CopiedRoot, CopyError, Cut, GroupCopy, Parents, Point};
 use dunlin_drivers::judge_copy_error;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
@@ -204,7 +204,7 @@ impl Copier {
                 if !self.await_cut(group, &slot.copy).await {
                     return Err(MoveFailure::Transient("the standby does not catch up".to_owned()));
                 }
-                return Ok(vec![slot.run(|copy| copy.save_point(PointKind::Last)).await?]);
+                return Ok(vec![slot.run(GroupCopy::save_requested_point).await?]);
             }
             HistoryChange::Delete(id) => Goal::DeletePoint(id),
             HistoryChange::Purge(removed) => {

@@ -125,6 +125,7 @@ impl Copier {
             }
             result = result.and(reached);
         }
+        result = result.and(slot.run(GroupCopy::scrub_history).await);
         slot.copy.set_history_error(result.as_ref().err().map(ToString::to_string));
         self.report_set_aside(group).await.and(result)
     }

@@ -15,6 +15,7 @@ use crate::history::format::{Id, Node, Snapshot, Tree};
 use crate::history::packs::{BlobType, Index};
 use crate::history::repository::SNAPSHOTS;
 use crate::history::save::Store;
+use crate::history::verified::Reuse;
 use crate::history::{HistoryError, parse_id};
 
 const STATE: &str = "cluster.json";
@@ -47,7 +48,7 @@ impl Target {
         blobs: &BTreeMap<String, PathBuf>,
     ) -> Result<String, CopyError> {
         self.cluster.initialize()?;
-        let mut store = Store::open(&self.cluster, false, &|| false)?;
+        let mut store = Store::open(&self.cluster, Reuse::Listed, &|| false)?;
         let last = self.load_backups()?.into_iter().filter_map(|(_, snapshot)| snapshot).max_by_key(|it| it.time);
         let earlier = last.and_then(|last| store.index.read_tree::<Node>(last.tree).ok()).unwrap_or_default();
         let mut earlier: BTreeMap<_, _> = earlier.into_iter().map(|node| (node.name.0.clone(), node)).collect();
