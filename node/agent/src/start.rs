@@ -94,6 +94,9 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
     if let Err(error) = dunlin_host::pressure::lock_program() {
         tracing::warn!(%error, "cannot lock the program in memory, so a leak can stall this node; raise `ulimit -l`");
     }
+    if let Err(error) = dunlin_host::heap::keep_small() {
+        tracing::warn!(%error, "cannot start the thread that returns free memory, so the agent may keep more");
+    }
     trial::reap_inherited_children();
     let ended = run_boots(&settings, &mut lock);
     if let Err(error) = &ended {

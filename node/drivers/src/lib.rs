@@ -66,7 +66,6 @@ pub use faults::Faults;
 use files::AllocDirs;
 use futures_util::StreamExt;
 pub use images::{Archive, ImageSource, PullAnswer, RegistryEndpoint, Transfer};
-pub use keeper::memory::release_free_heap;
 use keeper::mounts;
 pub use logs::LogQuery;
 use parking_lot::Mutex;

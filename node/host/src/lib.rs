@@ -6,6 +6,7 @@ pub mod changes;
 pub mod clock;
 pub mod floating;
 pub mod gpus;
+pub mod heap;
 pub mod hook;
 pub mod internet;
 pub mod load;

@@ -38,22 +38,13 @@ pub(super) fn release_memory_and_wait(fds: &mut [PollFd<'_>]) -> nix::Result<i32
     Errno::result(ready)
 }
 
-/// Returns the free parts of the heap to the kernel. By itself, glibc returns only its end.
-pub fn release_free_heap() {
-    #[cfg(target_env = "gnu")]
-    {
-        // SAFETY: it only returns free heap memory to the kernel.
-        let _whether_it_did = unsafe { libc::malloc_trim(0) };
-    }
-}
-
 /// Drops everything except the program's own code, and returns the mapping of that code.
 fn drop_all_but_code() -> Option<Range> {
     let smaps = fs::read_to_string("/proc/self/smaps").ok()?;
     let files = clean_mappings(&smaps);
     let stack = unused_stack(&smaps, std::ptr::from_ref(&smaps).addr());
     drop(smaps);
-    release_free_heap();
+    dunlin_host::heap::release_free_pages();
     if let Some((start, length)) = stack {
         // SAFETY: the stack grows down, and this process has one thread and no signal handlers. So memory this far
         // below a variable of the innermost frame belongs to calls that have returned.

@@ -9,7 +9,7 @@ use dunlin_core::data::copies::verdict::list_lineages;
 use dunlin_core::data::standby::MAX_LAG;
 use dunlin_core::data::updates::CUT_PATIENCE;
 use dunlin_data::{CopyError, CutOutcome, FREEZE_LIMIT, PATIENCE, Progress, Sender};
-use dunlin_drivers::{OfferError, OldCopyStage, release_free_heap};
+use dunlin_drivers::{OfferError, OldCopyStage};
 use dunlin_gossip::model::{Concern, GroupId, UpdateId};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -486,10 +486,6 @@ impl Cutter {
             .as_ref()
             .is_some_and(|(at, error)| at.elapsed() < REPORT_INTERVAL && *error == cut.history_error)
         {
-            if self.reported.is_none() {
-                // The first cut has sent and indexed all data.
-                release_free_heap();
-            }
             self.tell(FeedOutcome::Cut(moment.elapsed()));
             self.tell(FeedOutcome::Concern(Concern::NoHistory, cut.history_error.clone()));
             self.reported = Some((moment, cut.history_error));
