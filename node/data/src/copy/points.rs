@@ -71,9 +71,16 @@ impl GroupCopy {
         if kind != PointKind::SetAside && self.is_remnant()? {
             return Ok(());
         }
-        if self.points()?.iter().any(|point| point.kind == kind && point.at == cut.at) {
-            // That point may have trusted its packs, and the copy may go next.
-            return if kind == PointKind::Last { self.scrub(Wall(u64::MAX), None) } else { Ok(()) };
+        let mut earlier = self.points()?;
+        earlier.retain(|point| point.kind == kind && point.at == cut.at);
+        if kind == PointKind::Last && !earlier.is_empty() {
+            // Those points may have trusted their packs, and the copy may go next. Only a save replaces a damaged tree.
+            self.scrub(Wall(u64::MAX), None)?;
+            let incomplete = History::list_incomplete(&self.history_folder())?;
+            earlier.retain(|point| !incomplete.contains(&point.id));
+        }
+        if !earlier.is_empty() {
+            return Ok(());
         }
         let saved = if kind == PointKind::Hourly { self.save_hourly() } else { self.save_point(kind) };
         match saved {

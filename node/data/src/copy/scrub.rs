@@ -38,7 +38,10 @@ impl GroupCopy {
     /// A point has damage that the copy cannot repair, or the history cannot be read or written.
     pub fn scrub_history(&self) -> Result<(), CopyError> {
         let latest = Wall(crate::now().0.saturating_sub(DELAY_MILLIS));
-        self.scrub(latest, Some(Instant::now() + STEP))?;
+        // A restore can hold the history for hours, and the upkeep of all groups would wait.
+        if !self.history.is_locked() {
+            self.scrub(latest, Some(Instant::now() + STEP))?;
+        }
         let incomplete = History::list_incomplete(&self.history_folder())?;
         if incomplete.is_empty() { Ok(()) } else { Err(HistoryError::Incomplete(incomplete).into()) }
     }

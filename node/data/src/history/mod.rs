@@ -187,7 +187,7 @@ impl History {
 
     /// Saves folders and single files, which must not change meanwhile, as a new point.
     ///
-    /// A point that is not hourly may become the only copy of its data. So its save verifies each stored chunk that it
+    /// A point that is not hourly may become the only copy of its data. So its save verifies each stored pack that it
     /// uses again, and replaces damaged ones.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 use super::format::{References, Snapshot};
 use super::packs::{Blob, BlobType, Index, NewPack};
 use super::repository::{DATA, Repository, SNAPSHOTS};
+use super::verified::Verified;
 use crate::error::{CopyError, is_full};
 
 /// Each save ends with small packs. Once there are more than [`MAX_SMALL_PACKS`], they are merged.
@@ -67,12 +68,13 @@ fn unmark_spare_copies(index: &Index<'_>, is_used: &mut [bool]) {
     }
 }
 
-/// Moves the used blobs out of packs that are small or mostly unused. `used` has their positions for each pack.
+/// Moves the used blobs out of packs that are small, damaged or mostly unused. `used` has their positions by pack.
 ///
 /// It may take the room for one pack from the disk's reserve: old packs go as soon as a new one holds their blobs.
 fn repack(repository: &Repository, index: &Index<'_>, used: &[Vec<usize>]) -> Result<(), CopyError> {
     let is_small = |pack: usize| !used[pack].is_empty() && index.packs[pack].bytes < SMALL_PACK;
     let merges_small = (0..used.len()).filter(|pack| is_small(*pack)).count() > MAX_SMALL_PACKS;
+    let verified = Verified::of(repository);
     let mut result = Ok(());
     for kind in [BlobType::Data, BlobType::Tree] {
         let mut new = NewPack::default();
@@ -81,7 +83,8 @@ fn repack(repository: &Repository, index: &Index<'_>, used: &[Vec<usize>]) -> Re
             let mut blobs: Vec<&Blob> = positions.iter().map(|position| &index.blobs[*position]).collect();
             let bytes: u64 = blobs.iter().map(|blob| u64::from(blob.length)).sum();
             let is_wasteful = bytes * 2 < index.packs[pack].bytes || (merges_small && is_small(pack));
-            if !is_wasteful || blobs.is_empty() || blobs.iter().any(|blob| blob.kind != kind) {
+            let is_damaged = verified.packs.get(&index.packs[pack].id).is_some_and(|verdict| !verdict.is_intact);
+            if !(is_wasteful || is_damaged) || blobs.is_empty() || blobs.iter().any(|blob| blob.kind != kind) {
                 continue;
             }
             blobs.sort_unstable_by_key(|blob| blob.offset);
@@ -94,6 +97,8 @@ fn repack(repository: &Repository, index: &Index<'_>, used: &[Vec<usize>]) -> Re
                     emptied.push(pack);
                 }
                 Err(error @ CopyError::Target(_)) => return Err(error),
+                // The scrub reports the points that need the damaged blob.
+                Err(_) if !is_wasteful => {}
                 // A damaged pack stays as it is, and does not stop the work on the others.
                 Err(error) => result = Err(error),
             }

@@ -67,13 +67,17 @@ impl History {
             }
         }
         verified.packs.retain(|pack, _| packs.binary_search(pack).is_ok());
+        let has_damage = verified.packs.values().any(|verdict| !verdict.is_intact);
         if has_news || verified.packs.len() != known {
-            verified.store(&self.folder)?;
+            match verified.store(&self.folder) {
+                // A full disk must not keep a copy whose point is whole.
+                Err(error) if !has_damage => tracing::warn!(%error, "cannot record which packs are verified"),
+                stored => stored?,
+            }
         }
 
         let mut incomplete = Vec::new();
         let earlier = self.read_ids(INCOMPLETE)?;
-        let has_damage = verified.packs.values().any(|verdict| !verdict.is_intact);
         if has_damage || !earlier.is_empty() {
             incomplete = self.repair_points(roots)?;
         }

@@ -108,6 +108,12 @@ impl Verified {
         }
     }
 
+    /// The verdicts on the packs of a repository. A backup's target has none.
+    pub(super) fn of(repository: &Repository) -> Self {
+        let location = &repository.location;
+        if location.is_remote { Self::default() } else { Self::load(&location.label) }
+    }
+
     pub(super) fn store(&self, folder: &Path) -> Result<(), CopyError> {
         FolderStorage(folder.to_owned()).write(VERIFIED, &serde_json::to_vec(self).at(folder)?).at(folder)
     }
@@ -132,9 +138,7 @@ pub(super) struct Verifier<'a> {
 
 impl<'a> Verifier<'a> {
     pub(super) fn new(repository: &'a Repository, reuse: Reuse) -> Self {
-        let location = &repository.location;
-        let verified = if location.is_remote { Verified::default() } else { Verified::load(&location.label) };
-        Self { repository, reuse, verified, has_news: false, is_trusted: HashMap::new() }
+        Self { repository, reuse, verified: Verified::of(repository), has_news: false, is_trusted: HashMap::new() }
     }
 
     pub(super) fn accepts(&mut self, index: &Index<'_>, copy: &Blob) -> bool {

@@ -119,3 +119,50 @@ fn last_point_of_a_copy_trusts_no_pack() {
         assert!(are_points_whole(&hosts), "{has_point_of_the_cut}");
     }
 }
+
+#[test]
+fn last_point_of_a_copy_replaces_a_damaged_tree() {
+    let (hosts, chunks) = prepare();
+    save_before_update(&hosts);
+    let data = hosts.group_copy.history_folder().join("repository/data");
+    for pack in describe(&data).into_keys().map(|path| data.join(path)).filter(|it| it.is_file() && *it != chunks) {
+        damage(&pack);
+    }
+    hosts.group_copy.save_cut(PointKind::Last).unwrap();
+
+    let newest = hosts.group_copy.points().unwrap().pop().unwrap();
+    let history = History::open(&hosts.group_copy.history_folder()).unwrap();
+    history.read(&newest.id, &VolumeName("data".into()), &mut |_, _| Ok(())).unwrap();
+}
+
+#[test]
+fn last_point_of_a_copy_counts_if_its_check_cannot_be_recorded() {
+    let (hosts, _) = prepare();
+    save_before_update(&hosts);
+    let record = hosts.group_copy.history_folder().join("verified.json");
+    fs::remove_file(&record).unwrap();
+    fs::create_dir(&record).unwrap();
+    hosts.group_copy.save_cut(PointKind::Last).unwrap();
+}
+
+#[test]
+fn scrub_does_not_wait_for_a_history_that_is_in_use() {
+    let (hosts, _) = prepare();
+    save_before_update(&hosts);
+    hosts.group_copy.change_history(|_| hosts.group_copy.scrub_history()).unwrap();
+}
+
+#[test]
+fn prune_replaces_a_damaged_pack_only_after_its_repair() {
+    for can_repair in [false, true] {
+        let (hosts, pack) = prepare();
+        damage_silently(&hosts, &pack);
+        save_before_update(&hosts);
+        if !can_repair {
+            fs::write(hosts.copy().join("photo"), vec![1; SIZE as usize]).unwrap();
+        }
+        scrub_all(&hosts);
+        hosts.group_copy.remove_points(&[]).unwrap();
+        assert_eq!((pack.exists(), are_points_whole(&hosts)), (!can_repair, can_repair));
+    }
+}
