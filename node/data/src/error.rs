@@ -56,6 +56,9 @@ pub enum CopyError {
     /// A check has found a change of the original that no event or stamp revealed.
     #[error("{0:?} had changed unnoticed")]
     MissedWrite(PathBuf),
+    /// The check after the home's boot has found an original with other bytes than before, and the same stamp.
+    #[error("{0:?} has other bytes than before the boot")]
+    ChangedAtBoot(PathBuf),
     /// Another folder, or an earlier state of the root itself, has taken the place of a root.
     #[error("{0:?} was replaced")]
     Replaced(PathBuf),

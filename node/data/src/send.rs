@@ -13,6 +13,7 @@ mod guards;
 mod halt;
 mod index;
 mod listing;
+mod log_file;
 mod marks;
 mod open_files;
 mod overlays;
@@ -25,7 +26,9 @@ mod resume;
 mod round;
 mod source;
 mod sweep;
+mod syncs;
 mod tail;
+mod trust;
 mod unseen;
 pub(crate) mod watcher;
 mod writers;
@@ -35,7 +38,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use check::{Check, Pass};
+use check::{Check, Pass, Verified};
 use cut::FreezeCause;
 pub use cut::{CutOutcome, Hindrance, PATIENCE, Proof};
 use dunlin_gossip::model::Lineage;
@@ -52,6 +55,7 @@ use round::{Pace, Round};
 use source::Source;
 use sweep::Sweep;
 use tail::Tail;
+use trust::PendingCheck;
 use watcher::{Events, Hint, Watcher};
 pub use writers::{Hold, Writers};
 
@@ -150,6 +154,11 @@ pub struct Sender {
     /// The two passes of the check: over the entries that were written, and over all entries.
     passes: [Pass; 2],
     check: Check,
+    /// For each pass, the start of a file that it has found as the index has it.
+    verified: [Option<Verified>; 2],
+    pending_check: PendingCheck,
+    /// The check after a boot compares no slice before this time.
+    rests_until: Instant,
     /// The last scan of the writers' files.
     open_files: OpenFiles,
     /// When the last scan of the writers' files began.
@@ -245,6 +254,9 @@ impl Sender {
             passes: [Pass::later(false), Pass::later(true)],
             // The first cut compares everything.
             check: Check::Ended { was_asked: false },
+            verified: [None, None],
+            pending_check: PendingCheck::None,
+            rests_until: Instant::now(),
             open_files: OpenFiles::default(),
             scanned_at: SystemTime::UNIX_EPOCH,
             foreign: ForeignFiles::default(),
@@ -496,6 +508,9 @@ impl Sender {
             self.number += 1;
             bytes = self.count_bytes();
             self.write_marks()?;
+            if let Some(log) = &mut self.resume_log {
+                log.prepare_cut(self.number)?;
+            }
         } else {
             self.check_marks()?;
         }
@@ -507,6 +522,7 @@ impl Sender {
         let Reply::Committed { history_error } = self.read_reply()? else { return Err(CopyError::Protocol) };
         if is_checked {
             self.check = Check::Routine;
+            self.pending_check = PendingCheck::None;
         }
         self.backlog = 0;
         self.is_committed = true;
@@ -555,6 +571,7 @@ impl Sender {
     /// Returns the error to report. The receiver first hears of a wrong copy, because its history may be wrong too, and
     /// of a root that is gone, because the last cuts may be from the middle of that root's deletion.
     fn give_up(&mut self, error: CopyError) -> CopyError {
+        let error = self.attribute_to_boot(error);
         if matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_)) {
             // The next stream has to compare everything.
             if let Some(Err(error)) = self.resume_log.as_mut().map(ResumeLog::delete) {

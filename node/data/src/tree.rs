@@ -216,8 +216,13 @@ pub(crate) fn has_vanished(error: &io::Error) -> bool {
 
 /// The *stamp* of an entry: a digest of its device, inode, size and time of change. It is valid only on this host.
 pub(crate) fn stamp_of(entry: &Entry) -> u64 {
+    stamp_on_device(entry, entry.metadata.dev())
+}
+
+/// The stamp that an entry has had while its device had this number.
+pub(crate) fn stamp_on_device(entry: &Entry, device: u64) -> u64 {
     let metadata = &entry.metadata;
-    digest_stamp(entry.identity(), metadata.len(), metadata.ctime(), metadata.ctime_nsec())
+    digest_stamp((device, metadata.ino()), metadata.len(), metadata.ctime(), metadata.ctime_nsec())
 }
 
 fn digest_stamp((device, inode): Identity, size: u64, changed_seconds: i64, changed_nanoseconds: i64) -> u64 {

@@ -1,5 +1,7 @@
 //! The messages between a sender and a receiver. Each has its length in front, as four bytes.
 
+pub(crate) mod boots;
+
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::io::{self, BufReader, Read, Write};

@@ -2,6 +2,9 @@
 //!
 //! That cut takes each difference for a write. But a write changes a file's time, and damage does not. Later cuts are
 //! not judged: they follow events, and programs such as `cp -p` and npm write without a new time.
+//!
+//! After a boot, the first cut skips the files that the home trusts. If the check behind it finds one of them changed,
+//! the home begins another stream, whose first cut has that change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,6 +19,8 @@ use super::{CopiedRoot, GroupCopy};
 use crate::blocks::MAX_BLOCK;
 use crate::error::{AtPath as _, CopyError};
 use crate::history::witness::Witness;
+use crate::history::{Point, PointKind};
+use crate::parents::Parents;
 use crate::staging::Staging;
 use crate::tree::{Entry, changed_at, remove_below};
 use crate::wire::{Command, Kind, WirePath};
@@ -84,6 +89,10 @@ impl OpenFile {
 pub(super) struct FirstCut {
     /// True if it changes or removes a file of the copy.
     replaces_files: bool,
+    /// True if the home has booted, and no check has compared its files since.
+    pub(super) is_home_unchecked: bool,
+    /// True if the home need not read some files for this cut.
+    pub(super) skips_files: bool,
     open: Option<OpenFile>,
     /// The files with other bytes at the same size and time, each with the offset of one such byte.
     suspects: BTreeMap<PathBuf, u64>,
@@ -172,6 +181,28 @@ impl FirstCut {
 }
 
 impl GroupCopy {
+    /// Saves the original of a move again as a set-aside point, because some `files` differ at the new home. `saved` is
+    /// its point that expires.
+    ///
+    /// # Errors
+    /// The data cannot be read, or the repository cannot be written.
+    pub fn set_original_aside(
+        &self,
+        roots: &[(VolumeName, PathBuf)],
+        saved: &Point,
+        files: ChangedFiles,
+    ) -> Result<(), CopyError> {
+        if self.points()?.iter().any(|point| point.at == saved.at && point.damaged_later.is_some()) {
+            return Ok(());
+        }
+        tracing::warn!(%files, "moved data has other bytes at the same size and time; sets its original aside");
+        // The point that expires has logged the folders that cannot be read.
+        let folders = roots.iter().filter(|(name, _)| name.is_folder());
+        let parents = folders.filter_map(|(name, _)| Some((name.clone(), Parents::read(name.0.as_ref()).ok()?)));
+        let new = Point { damaged_later: Some(files), ..Point::new(saved.at, PointKind::SetAside) };
+        self.change_history(|history| history.save(new, &self.host, roots, parents.collect(), &|| false)).map(drop)
+    }
+
     /// Demands a point of the last cut, if the first cut of a stream may bring damage. `cuts` has one item a root.
     pub(super) fn judge_first_cut(
         &self,
@@ -191,8 +222,11 @@ impl GroupCopy {
                 // Each run of the home's agent begins a branch.
                 _ => held.lineage != root.lineage,
             };
-            follows_boot |= may_have_booted && cut.replaces_files;
-            damaged.extend(cut.list_damaged(root, self, may_have_booted)?);
+            // A later cut, which nothing judges, can bring the damage of a skipped file along with a write.
+            let may_hide_damage = cut.is_home_unchecked && cut.skips_files;
+            follows_boot |= may_have_booted && (cut.replaces_files || may_hide_damage);
+            let may_be_from_boot = may_have_booted || cut.is_home_unchecked;
+            damaged.extend(cut.list_damaged(root, self, may_be_from_boot)?);
         }
         self.deletions.lock().demand_precaution(follows_boot, damaged, &self.ledger.lock())
     }

@@ -147,6 +147,9 @@ pub(super) struct Ledger {
     /// A digest of the last cut's token, and of the boot in which it came.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<u64>,
+    /// That token itself, which outlasts a boot. Version 0.5.0 drops it before it changes the copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lasting_token: Option<u64>,
 }
 
 fn list_lineages<'a>(roots: impl Iterator<Item = &'a CopiedRoot>) -> Lineages {

@@ -29,6 +29,7 @@ use crate::packing::Unpacker;
 use crate::parents::{Parents, ParentsByRoot};
 use crate::staging::{Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
+use crate::wire::boots::{Greeting, flag_boot};
 use crate::wire::{
     Channel, Command, Commit, Description, HASHES_PER_MESSAGE, PARENTS_QUESTION, Reply, Shape, digest_known,
     encode_flags, read_frame, read_payload,
@@ -55,7 +56,7 @@ fn list_devices(roots: &[CopiedRoot]) -> Vec<(&Path, Option<u64>)> {
     places.map(|place| (place, find_device(place))).collect()
 }
 
-/// Makes a token void at the next boot, because a crash can damage a copy.
+/// A digest of a token that changes with each boot.
 fn bind_to_boot(token: u64) -> Option<u64> {
     crate::identify_boot().ok().map(|boot| mix(boot, token))
 }
@@ -94,6 +95,10 @@ pub(super) struct Receiver<'a> {
     /// The files that the next list need not read.
     known: Vec<u64>,
     token: Option<u64>,
+    /// True if the sender checks the known files after a boot of this host.
+    is_greeted: bool,
+    /// True if the known files are from before this host's boot.
+    has_booted: bool,
     /// The parents that this stream has described.
     parents: ParentsByRoot,
 }
@@ -136,6 +141,8 @@ impl<'a> Receiver<'a> {
             replied_at: crate::now(),
             known: Vec::new(),
             token: None,
+            is_greeted: false,
+            has_booted: false,
             parents: ParentsByRoot::new(),
         })
     }
@@ -162,8 +169,9 @@ impl<'a> Receiver<'a> {
             match command {
                 Command::Select(root) if (root as usize) < self.roots.len() => self.selected = root as usize,
                 Command::List { bytes, block_size: size @ MIN_BLOCK..=MAX_BLOCK } => self.list(bytes, size)?,
+                Command::Known { token, digests } if digests.is_empty() => self.on_greeting(Greeting::decode(token)),
                 Command::Known { token, digests } => self.add_known(token, digests),
-                Command::Token(token) => self.token = bind_to_boot(token),
+                Command::Token(token) => self.token = Some(token),
                 Command::Parents(parents) => self.add_parents(parents)?,
                 Command::Describe { blocks: PARENTS_QUESTION, .. } => self.reply(&Reply::TakesParents)?,
                 // A sender of 0.5.0 asks in this way whether it may resume.
@@ -339,9 +347,8 @@ impl<'a> Receiver<'a> {
         self.is_saved = false;
 
         // No stream may change the copy under the token of another. The journal has no cut yet.
-        if self.number.is_none() && self.copy.ledger.lock().token != self.token {
-            let ledger = self.copy.ledger.lock().clone();
-            self.copy.replace_ledger(Ledger { token: self.token, ..ledger })?;
+        if self.number.is_none() {
+            self.store_token()?;
         }
         if self.number != Some(number) {
             let checked_at = self.copy.cut().filter(|_| !is_checked).map_or(at, |last| last.checked_at);
@@ -403,10 +410,35 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
+    fn store_token(&self) -> Result<(), CopyError> {
+        let ledger = self.copy.ledger.lock().clone();
+        let token = self.token.and_then(bind_to_boot);
+        if (ledger.token, ledger.lasting_token) == (token, self.token) {
+            return Ok(());
+        }
+        self.copy.replace_ledger(Ledger { token, lasting_token: self.token, ..ledger })
+    }
+
+    fn on_greeting(&mut self, greeting: Greeting) {
+        self.is_greeted = true;
+        for first_cut in &mut self.first_cuts {
+            first_cut.is_home_unchecked = greeting.is_home_unchecked;
+        }
+    }
+
     fn add_known(&mut self, token: u64, digests: Vec<u64>) {
-        let is_resumed = bind_to_boot(token).is_some_and(|token| self.copy.ledger.lock().token == Some(token));
+        let ledger = self.copy.ledger.lock();
+        let is_of_this_boot = ledger.token.is_some() && ledger.token == bind_to_boot(token);
+        // The files and the journal are the last cut after a power cut too, unless the disk has failed.
+        let is_resumed = is_of_this_boot || (self.is_greeted && ledger.lasting_token == Some(token));
+        drop(ledger);
+
         if is_resumed && self.is_whole[self.selected] && self.known.len() < MAX_KNOWN {
             self.known.extend(digests);
+            self.has_booted |= !is_of_this_boot;
+            if let Some(first_cut) = self.first_cuts.get_mut(self.selected) {
+                first_cut.skips_files = true;
+            }
         }
     }
 
@@ -430,7 +462,7 @@ impl<'a> Receiver<'a> {
         }
         self.known = Vec::new();
         self.staging().check_room(wanted.saturating_sub(present))?;
-        self.channel.queue(&encode_flags(takes_renames), &[]);
+        self.channel.queue(&flag_boot(encode_flags(takes_renames), self.has_booted), &[]);
         self.reply(&Reply::Done)
     }
 

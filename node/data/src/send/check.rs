@@ -10,11 +10,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::index::{Copied, inode_of};
+use super::resume::Waits;
 use super::source::{Source, Special};
 use super::{Sender, read_clock};
 use crate::attributes::Attributes;
 use crate::blocks::Block;
 use crate::error::{AtPath as _, CopyError};
+use crate::tree::stamp_of;
 use crate::wire::{Command, Description, Reply, Shape, WirePath, digest_names};
 
 /// The most entries and bytes of one slice. With a slice every 5 s, that is 5 million files or 2 TB a week.
@@ -45,12 +47,15 @@ pub(super) struct Pass {
 
 impl Pass {
     pub(super) fn later(covers_all: bool) -> Self {
-        let pause = if covers_all { ALL_PAUSE } else { WRITTEN_PAUSE };
+        Self::after(covers_all, if covers_all { ALL_PAUSE } else { WRITTEN_PAUSE })
+    }
+
+    pub(super) fn after(covers_all: bool, pause: Duration) -> Self {
         Self { covers_all, due: read_clock(libc::CLOCK_BOOTTIME) + pause, cursor: Cursor::default() }
     }
 
     pub(super) fn now(covers_all: bool) -> Self {
-        Self { due: read_clock(libc::CLOCK_BOOTTIME), ..Self::later(covers_all) }
+        Self::after(covers_all, Duration::ZERO)
     }
 
     /// Takes the next entries, up to `room` blocks. The cursor is then beyond the roots if the pass has ended.
@@ -99,12 +104,22 @@ struct Item {
     blocks: Vec<Block>,
 }
 
+/// The blocks before `end` of a file, which both sides have had as the index has them at this stamp.
+#[derive(PartialEq, Eq)]
+pub(super) struct Verified {
+    root: usize,
+    path: PathBuf,
+    stamp: u64,
+    end: u32,
+}
+
 impl Source {
-    /// Compares an item with its copy, and notes it as a suspect if the original differs.
-    fn compare(&mut self, item: &Item, copy: Option<Description>, block_size: u64) -> Result<(), CopyError> {
+    /// Compares an item with its copy, and notes it as a suspect if the original differs. Returns the original's stamp
+    /// if it does not.
+    fn compare(&mut self, item: &Item, copy: Option<Description>, block_size: u64) -> Result<Option<u64>, CopyError> {
         let Item { path, range, blocks, .. } = item;
         let label = self.path.join(path);
-        let Some(copied) = self.index.get(path) else { return Ok(()) };
+        let Some(copied) = self.index.get(path) else { return Ok(None) };
         let has_names =
             |copy: &Description| copy.shape != Shape::Folder || copy.names == digest_names(self.index.names(path));
         let copy = copy.filter(|copy| copy.shape == copied.shape && copy.blocks == *blocks && has_names(copy));
@@ -112,11 +127,11 @@ impl Source {
         let found = self.open()?.find(path, &self.path)?;
         let Some(entry) = found.filter(|entry| inode_of(entry.identity()) == copied.inode) else {
             self.suspects.insert(path.clone(), None);
-            return Ok(());
+            return Ok(None);
         };
         let original = Description::of(&entry, range, block_size).at(&label)?;
         if original == copy {
-            return Ok(());
+            return Ok(Some(stamp_of(&entry)));
         }
         let attributes = Attributes::read(&entry).at(&label)?;
         let is_as_sent = attributes.digest(&entry) == copied.attributes;
@@ -129,7 +144,7 @@ impl Source {
         let changed = original.blocks.iter().find(|block| !is_in(blocks, block));
         let changed = changed.or_else(|| blocks.iter().find(|block| !is_in(&original.blocks, block)));
         self.suspects.insert(path.clone(), changed.map(|block| block.index));
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -183,7 +198,9 @@ impl Sender {
         }
         for (item, reply) in items.iter().zip(replies) {
             let Reply::Described(copy) = reply else { return Err(CopyError::Protocol) };
-            self.sources[item.root].compare(item, copy, block_size)?;
+            if let Some(stamp) = self.sources[item.root].compare(item, copy, block_size)? {
+                self.record_verified(which, item, stamp)?;
+            }
         }
         let pass = &mut self.passes[which];
         if pass.cursor.root >= self.sources.len() {
@@ -193,6 +210,38 @@ impl Sender {
             *pass = Pass::later(pass.covers_all);
         }
         Ok(true)
+    }
+
+    /// Records an item that both sides have as the index has it. Once a pass has found all of a resting file so, that
+    /// file no longer rests on write events, and a boot or a move can trust it.
+    fn record_verified(&mut self, which: usize, item: &Item, stamp: u64) -> Result<(), CopyError> {
+        let Item { root, path, range, .. } = item;
+        let source = &mut self.sources[*root];
+        let before = self.verified[which].take();
+        let Some(copied) = source.index.get_mut(path) else { return Ok(()) };
+        let is_resting = copied.is_settled
+            && copied.stamp == stamp
+            && !source.followed.contains_key(path)
+            && !self.open_files.access.contains_key(&copied.inode);
+        if !copied.rests_on_events || !is_resting {
+            return Ok(());
+        }
+
+        let verified = Verified { root: *root, path: path.clone(), stamp, end: range.start };
+        if range.start > 0 && before.as_ref() != Some(&verified) {
+            return Ok(());
+        }
+        if range.end < u32::MAX {
+            self.verified[which] = Some(Verified { end: range.end, ..verified });
+            return Ok(());
+        }
+
+        copied.rests_on_events = false;
+        if let Some(log) = self.resume_log.as_mut().filter(|_| copied.waits == Waits::LOGGED) {
+            copied.waits = Waits::ONE;
+            log.revoke(*root, path)?;
+        }
+        Ok(())
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use dunlin_gossip::hash::mix;
 
 use super::resume::Waits;
+use super::syncs::Batch;
 use crate::blocks::Block;
 use crate::manifest::digest_entry;
 use crate::tree::{Identity, remove_below, rename_below};
@@ -86,6 +87,8 @@ pub(super) struct Copied {
     /// True if the entry's copy has been written since its last check.
     pub(super) is_unchecked: bool,
     pub(super) waits: Waits,
+    /// The sync that puts the original on the disk, if the entry is logged.
+    pub(super) batch: Batch,
 }
 
 impl Copied {
@@ -100,6 +103,7 @@ impl Copied {
             rests_on_events: false,
             is_unchecked: false,
             waits: Waits::ONE,
+            batch: Batch::NEVER,
         }
     }
 

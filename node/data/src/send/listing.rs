@@ -7,6 +7,7 @@ use super::check::{Check, Pass};
 use super::index::{Content, Copied};
 use super::resume::{Known, KnownFiles, ResumeLog};
 use super::source::Source;
+use super::trust::PendingCheck;
 use super::{Original, Sender};
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
@@ -14,6 +15,7 @@ use crate::file_system::FileSystem;
 use crate::parents::Parents;
 use crate::root::{measure, read_mark};
 use crate::tree::Entry;
+use crate::wire::boots::{Greeting, has_booted};
 use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, decode_max_path, digest_known, takes_renames};
 
 /// The highest number of a mark from which a stream continues to count. A container may have written the mark, and
@@ -34,27 +36,42 @@ impl Sender {
 
         // The last stream has ended by now, so its log has all revocations that matter.
         let mut known = log.as_deref().and_then(|log| self.read_known(log, held));
+        if let Some(known) = &known {
+            self.pending_check = known.pending_check;
+            let greeting = Greeting { is_home_unchecked: known.pending_check == PendingCheck::AfterHomeBoot };
+            self.channel.queue(&greeting.encode(), &[]);
+        }
         let mut has_resumed = false;
+        let mut has_standby_booted = false;
         for (root, bytes) in sizes.into_iter().enumerate() {
             self.channel.queue(&Command::Select(root as u32), &[]);
-            let mut files = known.as_mut().map_or_else(KnownFiles::new, |known| self.announce_known(root, known));
+            let mut files = match &mut known {
+                Some(known) => self.announce_known(root, known)?,
+                None => KnownFiles::new(),
+            };
             let announced = files.len();
             self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
-            self.read_list(root, &mut files)?;
+            has_standby_booted |= self.read_list(root, &mut files)?;
             has_resumed |= files.len() < announced;
         }
         self.channel.queue(&Command::TailObstacle(None), &[]);
 
-        let mut token = None;
-        if has_resumed && let Some(known) = known {
+        let resumed = known.filter(|_| has_resumed);
+        if let Some(known) = &resumed {
             // The first cut does not compare everything, so the last stream's check goes on.
             self.check = Check::Routine;
-            let has_same_roots = known.roots.iter().map(|(path, _)| path).eq(originals.iter().map(|it| &it.path));
-            self.passes = if has_same_roots { known.passes } else { [Pass::later(false), Pass::now(true)] };
-            token = Some(known.token);
+            let has_same_roots = known.roots.iter().map(|root| &root.path).eq(originals.iter().map(|it| &it.path));
+            self.passes = if has_same_roots { known.passes.clone() } else { [Pass::later(false), Pass::now(true)] };
+            if has_standby_booted || known.has_booted {
+                self.pending_check = self.pending_check.max(PendingCheck::AfterStandbyBoot);
+                self.plan_check_after_boot();
+            }
+            if self.pending_check != PendingCheck::None {
+                self.reread_unverified();
+            }
         }
         if let Some(path) = log {
-            self.resume_log = Some(ResumeLog::new(path, token));
+            self.resume_log = Some(ResumeLog::new(path, resumed.as_ref()));
             if let Err(error) = self.rewrite_log(held) {
                 // The first cut without a token voids the old log.
                 tracing::debug!(%error, "goes on without a log of the copied files");
@@ -88,25 +105,33 @@ impl Sender {
             None
         });
         // Data that has grown much needs larger blocks, or its hashes would take too much memory.
-        let known = known.filter(|it| it.number <= held && it.block_size >= self.block_size / 2)?;
+        let known = known.filter(|it| it.describes(held) && it.block_size >= self.block_size / 2)?;
         self.block_size = known.block_size;
         Some(known)
     }
 
     /// Tells the receiver which files of a root it need not read, and returns them.
-    fn announce_known(&mut self, root: usize, known: &mut Known) -> KnownFiles {
-        let found = known.roots.iter_mut().find(|(path, _)| *path == self.sources[root].path);
-        let files = found.map(|(_, files)| std::mem::take(files)).unwrap_or_default();
+    fn announce_known(&mut self, root: usize, known: &mut Known) -> Result<KnownFiles, CopyError> {
+        let source = &self.sources[root];
+        let Some(found) = known.roots.iter_mut().find(|it| it.path == source.path) else {
+            return Ok(KnownFiles::new());
+        };
+        if known.has_booted {
+            source.renumber_device(found)?;
+        }
+
+        let files = std::mem::take(&mut found.files);
         let digests: Vec<u64> = files.iter().map(|(path, copied)| digest_known(path, copied.attributes)).collect();
         for digests in digests.chunks(HASHES_PER_MESSAGE) {
             self.channel.queue(&Command::Known { token: known.token, digests: digests.to_vec() }, &[]);
         }
-        files
+        Ok(files)
     }
 
     /// Fills the index of a root from the receiver's list, and moves each file that the receiver confirms from `known`
-    /// to the index. Also records which commands the receiver accepts for the root.
-    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<(), CopyError> {
+    /// to the index. Also records which commands the receiver accepts for the root. Returns true if the receiver has
+    /// booted since its last cut.
+    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<bool, CopyError> {
         let mut blocks = Vec::new();
         loop {
             self.progress.advance(0)?;
@@ -125,7 +150,7 @@ impl Sender {
                 Reply::Done => {
                     self.sources[root].takes_renames = takes_renames(&blocks);
                     self.sources[root].max_path = decode_max_path(&blocks);
-                    return Ok(());
+                    return Ok(has_booted(&blocks));
                 }
                 _ => return Err(CopyError::Protocol),
             }

@@ -31,6 +31,11 @@ impl Progress {
         (self.copied.load(Ordering::Relaxed).min(total), total)
     }
 
+    /// The bytes that all rounds have read.
+    pub fn count_read(&self) -> u64 {
+        self.copied.load(Ordering::Relaxed)
+    }
+
     /// Makes the sender fail at its next block or file.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);

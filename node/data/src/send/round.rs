@@ -99,6 +99,9 @@ impl Round<'_> {
         if let Some(recorder) = self.recorder {
             recorder.on_sent(root, command);
         }
+        if let Some(log) = self.resume_log {
+            log.on_sent(command);
+        }
         // A hold waits neither for the network nor for compression.
         if self.pace != Pace::Free {
             self.channel.queue(command, payload);

@@ -175,6 +175,9 @@ impl Sender {
             tail.is_running = !must_stop;
             tail.is_behind = !is_gap;
             if is_gap && std::mem::replace(&mut tail.backlog, self.backlog) != self.backlog {
+                if let Some(log) = &mut self.resume_log {
+                    log.prepare_gap()?;
+                }
                 self.queue_clock(began);
                 self.channel.send_now(&Command::Gap)?;
             }

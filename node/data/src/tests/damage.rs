@@ -74,7 +74,7 @@ fn damage(path: &Path, byte: u8) {
     file.set_modified(modified).unwrap();
 }
 
-fn list_damaged(hosts: &Hosts) -> Vec<String> {
+pub(super) fn list_damaged(hosts: &Hosts) -> Vec<String> {
     let set_aside = hosts.group_copy.points().unwrap().into_iter().filter(|point| point.kind == PointKind::SetAside);
     set_aside.flat_map(|point| point.damaged_later.unwrap().first).collect()
 }

@@ -1,5 +1,6 @@
 //! Copies between two threads, and compares both trees with code that shares nothing with the copy.
 
+mod boots;
 mod checks;
 mod copies;
 mod cuts;
@@ -16,6 +17,7 @@ mod long_paths;
 mod manifests;
 mod marks;
 pub(crate) mod model;
+mod moves;
 mod old_copies;
 mod parents;
 mod resuming;

@@ -9,7 +9,7 @@ use super::file_systems::with_file_system;
 use super::*;
 
 /// Cuts until the log has all files.
-fn fill_log(sender: &mut Sender) {
+pub(super) fn fill_log(sender: &mut Sender) {
     for _ in 0..3 {
         let_stamps_settle();
         make_cut(sender);
@@ -17,14 +17,14 @@ fn fill_log(sender: &mut Sender) {
 }
 
 /// Writes a file whose size and time of modification are always the same.
-fn write_lookalike(path: &Path, byte: u8) {
+pub(super) fn write_lookalike(path: &Path, byte: u8) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, [byte; BLOCK as usize]).unwrap();
     File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
 }
 
 /// Runs a test after a stream that has copied and logged `a/file` and `b/file`.
-fn with_log(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
+pub(super) fn with_log(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
     with_file_system(name, "ext4", |hosts| {
         hosts.resumes = true;
         hosts.is_protected = false;
@@ -42,14 +42,14 @@ fn with_log(name: &str, test: impl FnOnce(&mut Hosts) + Send) {
 }
 
 /// Makes a stream with one cut, and returns the number of blocks that its sender has read.
-fn reconnect(hosts: &mut Hosts) -> u64 {
+pub(super) fn reconnect(hosts: &mut Hosts) -> u64 {
     let_stamps_settle();
     make_cut(&mut hosts.connect());
     hosts.assert_same();
     hosts.progress.bytes().0 / BLOCK
 }
 
-fn swap_folders(hosts: &Hosts) {
+pub(super) fn swap_folders(hosts: &Hosts) {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     renameat_with(CWD, hosts.path("original/a"), CWD, hosts.path("original/b"), RenameFlags::EXCHANGE).unwrap();
 }
@@ -115,15 +115,6 @@ fn stream_after_a_failed_check_reads_everything() {
         // The damage is still there, so the receiver has not read the file either.
         assert_matches!(sender.check_some(), Err(CopyError::Damaged(_)));
         drop(sender);
-        assert_eq!(reconnect(hosts), 2);
-    });
-}
-
-#[test]
-fn stream_after_a_boot_reads_everything() {
-    with_log("stream_after_a_boot_reads_everything", |hosts| {
-        fs::write(hosts.path("boot_id"), "another").unwrap();
-        rustix::mount::mount_bind(hosts.path("boot_id"), "/proc/sys/kernel/random/boot_id").unwrap();
         assert_eq!(reconnect(hosts), 2);
     });
 }
