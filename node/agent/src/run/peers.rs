@@ -78,6 +78,7 @@ pub(super) static ROUTER: LazyLock<Router<Agent>> = LazyLock::new(|| {
     });
     router.serve(&copies::RECEIVE, |agent, (), incoming| agent.copier().serve_receive(incoming));
     router.serve(&copies::SEND_POINT, |agent, (), incoming| agent.copier().serve_point(incoming));
+    router.serve(&copies::DESCRIBE_MOVED, |agent, name, incoming| agent.copier().serve_moved(name, incoming));
     router.answer(&copies::COPIES, |agent, volume| {
         let copier = agent.copier();
         async move { copier.describe_copies(volume).await }
@@ -241,6 +242,7 @@ mod tests {
         let progress = r#"{"state":"copying","detail":"","copied_bytes":1,"total_bytes":2}"#;
         golden.check_query(&copies::PROGRESS, r#"{"move-progress":7}"#, progress);
         golden.check(&copies::SEND_POINT, r#""send-point""#);
+        golden.check(&copies::DESCRIBE_MOVED, r#"{"describe-moved":"a"}"#);
         let point = r#"{"id":"0f","at":1,"saved_at":2,"kind":"last","is_suspect":false,"volumes":["a"],"bytes":3}"#;
         let times = r#""number":9,"at":1,"checked_at":2,"now":3"#;
         let held = format!(r#"[{{"group":7,"roots":{{"a":8}},{times},"bytes":4,"points":[{point}],"history":"/h"}}]"#);

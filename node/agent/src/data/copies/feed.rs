@@ -368,7 +368,8 @@ impl Cutter {
             }
         };
         for reply in self.waiting {
-            let is_finding = matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_));
+            let is_finding =
+                matches!(error, CopyError::Damaged(_) | CopyError::MissedWrite(_) | CopyError::ChangedAtBoot(_));
             let text = error.to_string();
             let _has_left = reply.send(if is_finding { Ok(Some(text)) } else { Err(MoveFailure::Transient(text)) });
         }
@@ -416,6 +417,9 @@ impl Cutter {
                 continue;
             }
             let wait = if now < earliest { IDLE_INTERVAL.min(earliest - now) } else { IDLE_POLL.min(latest - now) };
+            let next_slice = self.sender.check_after_boot()?.map(|pause| Instant::now() + pause);
+            let until = next_slice.map_or(now + wait, |at| at.min(now + wait));
+            let wait = until.saturating_duration_since(Instant::now());
             match self.requests.recv_timeout(if self.sender.has_tail() { Duration::ZERO } else { wait }) {
                 Ok(FeedRequest::Cut) => {
                     if long_pause.is_some() {
@@ -439,7 +443,7 @@ impl Cutter {
                     self.waiting.push(reply);
                     self.sender.begin_check();
                 }
-                Err(RecvTimeoutError::Timeout) => self.sender.send_tail(now + wait)?,
+                Err(RecvTimeoutError::Timeout) => self.sender.send_tail(until)?,
                 Err(RecvTimeoutError::Disconnected) => return Err(CopyError::Cancelled),
             }
         }

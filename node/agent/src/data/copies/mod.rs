@@ -19,6 +19,7 @@ pub(crate) mod receive;
 pub(crate) mod rollbacks;
 pub(crate) mod slots;
 mod stranded;
+mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -197,6 +197,15 @@ impl Attempt {
             }
             tokio::time::sleep(IMAGE_POLL).await;
         }
+        let group = transfer.group;
+        let to = Some(target.id);
+        let is_standby =
+            move |agent: &mut Agent| agent.node.view().data_groups().get(&group).is_some_and(|it| it.standby == to);
+        let makes_cuts = self.copier.ask(is_standby).await?;
+        let resume_log = match transfer.roots.keys().next() {
+            Some(root) if makes_cuts => self.copier.plan_verification(group, root, target).await?,
+            _ => None,
+        };
         let (link, copy_age) = self.copier.offer(target, &offer, transfer).await.map_err(|refusal| match refusal {
             Refusal::Diverged(name) => MoveFailure::Permanent(format!("{} has later data of {name}", target.name)),
             Refusal::Unfit(_, why) => MoveFailure::Permanent(why),
@@ -205,19 +214,16 @@ impl Attempt {
         })?;
         let names = || transfer.roots.keys().cloned().collect();
         let writers = drivers.writers_of(names());
-        let group = transfer.group;
-        let to = Some(target.id);
-        let is_standby =
-            move |agent: &mut Agent| agent.node.view().data_groups().get(&group).is_some_and(|it| it.standby == to);
-        let makes_cuts = self.copier.ask(is_standby).await?;
         let has_recent_copy = copy_age.is_some_and(|age| age < MAX_LAG);
         let trusts_write_events = transfer.trusts_write_events;
         let manifest = self.copier.plan_manifest(transfer, target.id);
         let (caught_up, has_caught_up) = oneshot::channel();
         let (finish, may_finish) = mpsc::channel();
         let copy = link.run(move |channel| {
-            let mut sender = Sender::start(&originals, None, channel, writers, Arc::clone(&progress))?;
+            let mut sender = Sender::start(&originals, resume_log, channel, writers, Arc::clone(&progress))?;
             sender.keep_manifest(manifest);
+            // The last cut would otherwise read these files while the services are stopped.
+            sender.reread_unverified();
             // Write events prove themselves only in a cut.
             if !(makes_cuts && trusts_write_events) {
                 sender.distrust_write_events();
@@ -249,7 +255,7 @@ struct Passes {
     /// True if the target is the standby. Changes wait in its journal until a cut, so it would otherwise apply them all
     /// while the services are stopped.
     makes_cuts: bool,
-    /// True if the target lacks little. The first pass then shows the speed of the disk, and not that of the network.
+    /// True if the target lacks little. The passes then show the speed of the disk, and not that of the network.
     has_recent_copy: bool,
 }
 
@@ -258,12 +264,12 @@ impl Passes {
     /// that cut. Blocks.
     fn run(mut self, caught_up: oneshot::Sender<()>, may_finish: &mpsc::Receiver<()>) -> Result<u64, CopyError> {
         let mut previous = Duration::MAX;
-        let mut first = None;
+        let started = Instant::now();
         loop {
             let began = Instant::now();
             self.make_pass()?;
             let took = began.elapsed();
-            let rereading = self.estimate_rereading(*first.get_or_insert(took));
+            let rereading = self.estimate_rereading(started.elapsed());
             if self.has_recent_copy && rereading > LONG_PASS {
                 return Err(CopyError::TooSlow(rereading.as_secs()));
             }
@@ -286,12 +292,11 @@ impl Passes {
         }
     }
 
-    /// The time that the last cut needs for the files that the passes read only by write events. The first pass has
-    /// read such files twice.
-    fn estimate_rereading(&self, first_pass: Duration) -> Duration {
+    /// The time that the last cut needs for the files that the passes read only by write events. The passes have
+    /// taken the time `spent`, and have read each such file whole.
+    fn estimate_rereading(&self, spent: Duration) -> Duration {
         let unproven = self.sender.count_unproven_bytes();
-        let (_, total) = self.progress.bytes();
-        first_pass.mul_f64(unproven as f64 / (total + unproven).max(1) as f64)
+        spent.mul_f64(unproven as f64 / self.progress.count_read().max(unproven).max(1) as f64)
     }
 
     /// Brings the changes so far to the target's disk. A cut that fails has sent them too.

@@ -8,7 +8,7 @@ use dunlin_core::data::copies::Goal;
 use dunlin_data::{CopyError, GroupCopy, LoggedCut, Manifest, PointKind, find_mark};
 use dunlin_drivers::{OldCopyStage, judge_copy_error, on_thread};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ChangedFiles, GroupId, Overrun, PointMarks, Receipt, VolumeName};
+use dunlin_gossip::model::{ChangedFiles, GroupId, MovedData, Overrun, PointMarks, Receipt, VolumeName};
 
 use super::Copier;
 use super::slots::list_groups_in;
@@ -34,6 +34,7 @@ impl Copier {
         for group in list_groups_in(&self.folder.with_file_name(MANIFESTS)).await {
             if self.ask(move |agent| agent.node.view().knows_group(group)).await == Ok(false) {
                 let _had_none = tokio::fs::remove_file(self.locate_resume_log(group)).await;
+                self.end_verification(group).await;
                 let manifest = self.locate_manifest(group);
                 let _is_tried_again = on_thread(move || Manifest::delete(&manifest)).await;
             }
@@ -126,6 +127,50 @@ impl Copier {
         self.pursue(group, Goal::Release { roots, needs_point }).await.map(|_| OldDataOutcome::Released)
     }
 
+    async fn save_old_data(
+        &self,
+        group: GroupId,
+        roots: MovedData,
+        kind: PointKind,
+        last_cut: u64,
+    ) -> Result<OldDataOutcome, MoveFailure> {
+        let places = self.find_old_data(roots.keys().cloned().collect()).await?;
+        if places.is_empty() {
+            return Ok(OldDataOutcome::Saved(None));
+        }
+        // A set-aside point stays in any case.
+        let differing = match kind {
+            PointKind::SetAside => ChangedFiles::default(),
+            PointKind::Hourly | PointKind::Last => self.verify_move(group, &places).await?,
+        };
+        let is_damaged = differing.count > 0;
+
+        let save = move |copy: &GroupCopy| {
+            let marks = places.iter().filter_map(|(name, path)| {
+                Some((name.clone(), (*roots.get(name)?, find_mark(path)?.limit_to(last_cut))))
+            });
+            let point = match copy.save_data(&places, kind, marks.collect(), None) {
+                // That outcome lets an ancestor go without a point.
+                Err(error @ CopyError::NoRoom(_)) if !is_damaged => {
+                    return Ok(OldDataOutcome::NoRoom(error.to_string()));
+                }
+                // The data counted as an ancestor when it was first saved.
+                Ok(earlier) if kind == PointKind::SetAside && earlier.kind != kind => copy.set_aside(&earlier.id)?,
+                saved => saved?,
+            };
+            if is_damaged {
+                copy.set_original_aside(&places, &point, differing)?;
+            }
+            Ok(OldDataOutcome::Saved(Some(point.id)))
+        };
+        let outcome = self.slot(group).await?.run(save).await?;
+        self.end_verification(group).await;
+        if is_damaged {
+            let _upkeep_repeats_it = self.report_set_aside(group).await;
+        }
+        Ok(outcome)
+    }
+
     pub(super) async fn work_on_old_data(
         &self,
         group: GroupId,
@@ -138,27 +183,7 @@ impl Copier {
             }
             OldDataStep::Discard(names) => self.release(group, names, false).await,
             OldDataStep::Release(names) => self.release(group, names, true).await,
-            OldDataStep::Save { roots, kind, last_cut } => {
-                let places = self.find_old_data(roots.keys().cloned().collect()).await?;
-                if places.is_empty() {
-                    return Ok(OldDataOutcome::Saved(None));
-                }
-                let save = move |copy: &GroupCopy| {
-                    let marks = places.iter().filter_map(|(name, path)| {
-                        Some((name.clone(), (*roots.get(name)?, find_mark(path)?.limit_to(last_cut))))
-                    });
-                    let point = match copy.save_data(&places, kind, marks.collect(), None) {
-                        Err(error @ CopyError::NoRoom(_)) => return Ok(OldDataOutcome::NoRoom(error.to_string())),
-                        // The data counted as an ancestor when it was first saved.
-                        Ok(earlier) if kind == PointKind::SetAside && earlier.kind != kind => {
-                            copy.set_aside(&earlier.id)?
-                        }
-                        saved => saved?,
-                    };
-                    Ok(OldDataOutcome::Saved(Some(point.id)))
-                };
-                slot.run(save).await
-            }
+            OldDataStep::Save { roots, kind, last_cut } => self.save_old_data(group, roots, kind, last_cut).await,
             OldDataStep::Find(names) => {
                 let found = self.drivers.find_data(&names.into_iter().collect(), false).await?;
                 Ok(OldDataOutcome::Remaining(found.into_iter().map(|(name, _)| name).collect()))

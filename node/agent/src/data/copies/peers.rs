@@ -23,6 +23,8 @@ pub(crate) const RECEIVE: Endpoint<()> = Endpoint::new("receive-data").transfer_
 /// Once the peer accepts, a [`PointId`](dunlin_gossip::model::PointId) and the wanted volumes follow as one line of
 /// JSON. The peer sends them in the messages of [`dunlin_data`].
 pub(crate) const SEND_POINT: Endpoint<()> = Endpoint::new("send-point").transfer_if(|()| true);
+/// Asks the home of a volume about the files that a move has brought. The messages of [`dunlin_data`] follow.
+pub(crate) const DESCRIBE_MOVED: Endpoint<VolumeName> = Endpoint::new("describe-moved");
 /// Has the peer fetch images. The answer is true once it has them all.
 pub(crate) const FETCH_IMAGES: Query<BTreeMap<String, bool>, Result<bool, MoveFailure>> =
     Query::new("fetch-images", MAX_MESSAGE, Duration::from_secs(60));
