@@ -157,6 +157,8 @@ pub struct Sender {
     /// For each pass, the start of a file that it has found as the index has it.
     verified: [Option<Verified>; 2],
     pending_check: PendingCheck,
+    /// True if the receiver has booted since the last stream.
+    has_standby_booted: bool,
     /// The check after a boot compares no slice before this time.
     rests_until: Instant,
     /// The last scan of the writers' files.
@@ -256,6 +258,7 @@ impl Sender {
             check: Check::Ended { was_asked: false },
             verified: [None, None],
             pending_check: PendingCheck::None,
+            has_standby_booted: false,
             rests_until: Instant::now(),
             open_files: OpenFiles::default(),
             scanned_at: SystemTime::UNIX_EPOCH,

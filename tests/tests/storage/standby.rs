@@ -254,6 +254,30 @@ fn file_that_the_home_has_damaged_is_a_problem_until_its_point_is_deleted() {
 }
 
 #[test]
+#[ignore = "takes a minute"]
+fn damaged_copy_that_a_move_has_trusted_is_a_problem_and_the_original_stays() {
+    if !can_run("damaged_copy_that_a_move_has_trusted_is_a_problem_and_the_original_stays") {
+        return;
+    }
+    let site = start_shop(2);
+    let [home, standby] = &site.hosts[..] else { unreachable!() };
+    home.sh("echo good >shop/uploads/photo");
+    wait_for_writes(home, "shop_data");
+    until("the file to be logged", TIMEOUT, || {
+        home.run("sh", &["-c", "grep -q photo /var/lib/dunlin/manifests/*.resume"])
+    });
+    standby.sh("f=$(echo /var/lib/dunlin/folder-copies/.dunlin-copy-*/data/photo); \
+         touch -r $f t; echo torn >$f; touch -r t $f");
+    run(home, "/root", &["volume", "move", "shop_data", "h2"]).unwrap();
+
+    wait_for_problem(standby, "data-damaged", true);
+    until_shown(standby, &["problems"], r#""/root/shop/uploads/photo" changed"#);
+    let id = find_point(standby, "before-damage")["id"].as_str().unwrap().to_owned();
+    run(standby, "/root", &["volume", "restore", "/root/shop/uploads", "--point", &id, "--to", "kept"]).unwrap();
+    assert_eq!(standby.sh("cat kept/photo"), "good");
+}
+
+#[test]
 fn links_pipes_and_odd_names_lead_nowhere_on_either_host() {
     if !can_run("links_pipes_and_odd_names_lead_nowhere_on_either_host") {
         return;

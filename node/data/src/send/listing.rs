@@ -7,7 +7,6 @@ use super::check::{Check, Pass};
 use super::index::{Content, Copied};
 use super::resume::{Known, KnownFiles, ResumeLog};
 use super::source::Source;
-use super::trust::PendingCheck;
 use super::{Original, Sender};
 use crate::blocks::choose_block_size;
 use crate::error::{AtPath as _, CopyError};
@@ -15,7 +14,6 @@ use crate::file_system::FileSystem;
 use crate::parents::Parents;
 use crate::root::{measure, read_mark};
 use crate::tree::Entry;
-use crate::wire::boots::{Greeting, has_booted};
 use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, decode_max_path, digest_known, takes_renames};
 
 /// The highest number of a mark from which a stream continues to count. A container may have written the mark, and
@@ -30,19 +28,19 @@ impl Sender {
         self.block_size = choose_block_size(self.measured.0);
         let Reply::Ready(held) = self.read_reply()? else { return Err(CopyError::Protocol) };
         self.number = self.number.max(held);
-        if self.channel.ask_takes_parents()? {
+        let is_after_0_5_0 = self.channel.ask_takes_parents()?;
+        if is_after_0_5_0 {
             self.reported_parents = vec![Parents::default(); originals.len()];
         }
 
         // The last stream has ended by now, so its log has all revocations that matter.
         let mut known = log.as_deref().and_then(|log| self.read_known(log, held));
+        // A receiver of 0.5.0 would save no point of the files that this host's boot may have damaged.
+        known.take_if(|known| known.has_booted && !is_after_0_5_0);
         if let Some(known) = &known {
-            self.pending_check = known.pending_check;
-            let greeting = Greeting { is_home_unchecked: known.pending_check == PendingCheck::AfterHomeBoot };
-            self.channel.queue(&greeting.encode(), &[]);
+            self.greet(known);
         }
         let mut has_resumed = false;
-        let mut has_standby_booted = false;
         for (root, bytes) in sizes.into_iter().enumerate() {
             self.channel.queue(&Command::Select(root as u32), &[]);
             let mut files = match &mut known {
@@ -51,7 +49,7 @@ impl Sender {
             };
             let announced = files.len();
             self.channel.send_now(&Command::List { bytes, block_size: self.block_size })?;
-            has_standby_booted |= self.read_list(root, &mut files)?;
+            self.read_list(root, &mut files)?;
             has_resumed |= files.len() < announced;
         }
         self.channel.queue(&Command::TailObstacle(None), &[]);
@@ -62,13 +60,7 @@ impl Sender {
             self.check = Check::Routine;
             let has_same_roots = known.roots.iter().map(|root| &root.path).eq(originals.iter().map(|it| &it.path));
             self.passes = if has_same_roots { known.passes.clone() } else { [Pass::later(false), Pass::now(true)] };
-            if has_standby_booted || known.has_booted {
-                self.pending_check = self.pending_check.max(PendingCheck::AfterStandbyBoot);
-                self.plan_check_after_boot();
-            }
-            if self.pending_check != PendingCheck::None {
-                self.reread_unverified();
-            }
+            self.plan_check_after_boot(known);
         }
         if let Some(path) = log {
             self.resume_log = Some(ResumeLog::new(path, resumed.as_ref()));
@@ -129,9 +121,8 @@ impl Sender {
     }
 
     /// Fills the index of a root from the receiver's list, and moves each file that the receiver confirms from `known`
-    /// to the index. Also records which commands the receiver accepts for the root. Returns true if the receiver has
-    /// booted since its last cut.
-    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<bool, CopyError> {
+    /// to the index. Also records which commands the receiver accepts for the root.
+    fn read_list(&mut self, root: usize, known: &mut KnownFiles) -> Result<(), CopyError> {
         let mut blocks = Vec::new();
         loop {
             self.progress.advance(0)?;
@@ -148,9 +139,10 @@ impl Sender {
                     self.sources[root].index.insert(path.as_ref(), copied);
                 }
                 Reply::Done => {
+                    self.record_standby_boot(&blocks);
                     self.sources[root].takes_renames = takes_renames(&blocks);
                     self.sources[root].max_path = decode_max_path(&blocks);
-                    return Ok(has_booted(&blocks));
+                    return Ok(());
                 }
                 _ => return Err(CopyError::Protocol),
             }

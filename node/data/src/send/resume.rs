@@ -4,8 +4,8 @@
 //! a certain stamp. The entry is revoked before any change of that copy can count. A *token* ties the log to the copy,
 //! which forgets the token if another stream changes it.
 //!
-//! The log is synced before each cut, with the number of that cut. So a log that has lost revocations, by a power cut or
-//! with a snapshot, lacks the number of the receiver's cut.
+//! The log is synced before each cut, with the number of that cut. So a log that has lost revocations, by a power cut
+//! or with a snapshot, lacks the number of the receiver's cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};

@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Sender;
 use super::check::Pass;
-use super::index::{Copied, inode_of};
-use super::resume::{KnownRoot, Waits};
+use super::index::inode_of;
+use super::resume::{Known, KnownRoot, Waits};
 use super::source::Source;
 use super::syncs::Batch;
+use crate::blocks::Block;
 use crate::error::CopyError;
 use crate::tree::{stamp_of, stamp_on_device};
+use crate::wire::boots::{Greeting, has_booted};
 
 /// The check after a boot waits this long, because the services need the disk as they start. A guess.
 const BOOT_PAUSE: Duration = Duration::from_secs(30);
@@ -49,9 +51,7 @@ impl Source {
 
     /// True if the stream has not read a file since the home's boot.
     fn is_unread_since_boot(&self, path: &Path) -> bool {
-        self.index
-            .get(path)
-            .is_some_and(|Copied { waits, batch, .. }| (*waits, *batch) == (Waits::LOGGED, Batch::BEFORE_BOOT))
+        self.index.get(path).is_some_and(|copied| copied.waits == Waits::LOGGED && copied.batch == Batch::BEFORE_BOOT)
     }
 }
 
@@ -64,9 +64,27 @@ impl Sender {
         }
     }
 
-    /// Begins the pass over all entries anew, because a host has booted since the last stream.
-    pub(super) fn plan_check_after_boot(&mut self) {
-        self.passes[1] = Pass::after(true, BOOT_PAUSE);
+    /// Takes over the check that the last stream owes, and tells the receiver of it.
+    pub(super) fn greet(&mut self, known: &Known) {
+        self.pending_check = known.pending_check;
+        let greeting = Greeting { is_home_unchecked: known.pending_check == PendingCheck::AfterHomeBoot };
+        self.channel.queue(&greeting.encode(), &[]);
+    }
+
+    /// `flags` are the last blocks of the receiver's list.
+    pub(super) fn record_standby_boot(&mut self, flags: &[Block]) {
+        self.has_standby_booted |= has_booted(flags);
+    }
+
+    /// Begins the pass over all entries anew, if a host has booted since the stream that this one resumes.
+    pub(super) fn plan_check_after_boot(&mut self, resumed: &Known) {
+        if self.has_standby_booted || resumed.has_booted {
+            self.pending_check = self.pending_check.max(PendingCheck::AfterStandbyBoot);
+            self.passes[1] = Pass::after(true, BOOT_PAUSE);
+        }
+        if self.pending_check != PendingCheck::None {
+            self.reread_unverified();
+        }
     }
 
     /// Compares the next slice of the check after a boot, if that is due. Returns the time until the next call is of

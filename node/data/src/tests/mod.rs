@@ -17,12 +17,12 @@ mod long_paths;
 mod manifests;
 mod marks;
 pub(crate) mod model;
-mod moves;
 mod old_copies;
 mod parents;
 mod resuming;
 mod scrubs;
 mod tails;
+mod trusted_moves;
 mod ways;
 
 use std::collections::BTreeMap;
