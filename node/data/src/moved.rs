@@ -113,7 +113,8 @@ pub fn describe_moved(place: Option<&Path>, mut channel: Channel) -> Result<(), 
         Ok(()) => Reply::Done,
         Err(error) => Reply::Failed { why: error.to_string(), is_full: false },
     };
-    result.and(channel.send_now(&reply))
+    let told = channel.send_now(&reply);
+    result.and(told)
 }
 
 fn answer(place: Option<&Path>, channel: &mut Channel) -> Result<(), CopyError> {

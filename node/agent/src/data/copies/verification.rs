@@ -53,17 +53,19 @@ impl Copier {
             return Ok(differing);
         }
 
-        for (name, place) in places.iter().cloned() {
+        for (name, place) in places {
             let volume = name.clone();
             let find_home = move |agent: &mut Agent| Some(agent.peer(agent.node.view().volumes().get(&volume)?.node));
             let Some(home) = self.ask(find_home).await?.filter(|home| home.id != self.me) else { continue };
-            let stream = match DESCRIBE_MOVED.open(&self.net, home.id, &name).await {
+            let stream = match DESCRIBE_MOVED.open(&self.net, home.id, name).await {
                 Err(PeerError::Refused(why)) => {
                     tracing::warn!(%name, %why, "cannot compare moved data with its original, which becomes a point");
                     continue;
                 }
                 opened => opened.map_err(|error| home.judge(error))?,
             };
+            let name = name.clone();
+            let place = place.clone();
             let compare = move |channel| {
                 lower_priority();
                 compare_moved(&name, &place, channel, &mut differing).map(|()| differing)
