@@ -3,19 +3,23 @@
 //! A move to the standby reads neither side of the files that have rested. So the former home makes up for that before
 //! it puts its data away. A file counts only while it has the size and time of its original.
 
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use dunlin_gossip::model::{ChangedFiles, VolumeName};
 
-use crate::blocks::MIN_BLOCK;
+use crate::attributes::Attributes;
+use crate::blocks::{Block, Blocks, MIN_BLOCK};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, stamp_of, walk};
-use crate::wire::{Channel, Command, Description, Reply, read_frame};
+use crate::wire::{Channel, Command, Description, Reply, Shape, read_frame};
 
 /// The most parts of files, and the most blocks, that one exchange asks for.
 const SLICE_PARTS: usize = 64;
 const SLICE_BLOCKS: u32 = 2_048;
+/// The errors with which a disk or a file system reports a damaged file.
+const DAMAGE: [i32; 3] = [libc::EIO, libc::EBADMSG, libc::EUCLEAN];
 
 /// Some blocks of an original.
 struct Part {
@@ -59,15 +63,19 @@ impl Comparison<'_> {
         self.channel.flush()?;
 
         for Part { path, blocks } in std::mem::take(&mut self.parts) {
-            let original = describe(self.root, self.place, &path, &blocks)?;
-            let original = original.ok_or_else(|| CopyError::Changed(self.place.to_owned()))?;
+            let label = self.place.join(&path);
+            let file = self.root.find(&path, self.place)?.ok_or_else(|| CopyError::Changed(self.place.to_owned()))?;
+            let original = hash_blocks(&file, &blocks).at(&label)?;
             let Reply::Described(moved) = self.channel.read_reply()? else { return Err(CopyError::Protocol) };
-            if moved.as_ref() == Some(&original) {
-                continue;
-            }
-            if moved.is_some_and(|moved| moved.attributes == original.attributes) {
-                let label: PathBuf = Path::new(&self.name.0).join(&path).components().collect();
-                self.differing.add(&label.to_string_lossy());
+
+            if let Some(moved) = moved
+                && has_attributes(&file, moved.attributes).at(&label)?
+            {
+                if moved.shape == Shape::File && moved.blocks == original {
+                    continue;
+                }
+                let name: PathBuf = Path::new(&self.name.0).join(&path).components().collect();
+                self.differing.add(&name.to_string_lossy());
             }
             self.decided = Some(path);
         }
@@ -75,14 +83,42 @@ impl Comparison<'_> {
     }
 }
 
-/// Describes a part of a file. None if the file is gone, or changes meanwhile.
+fn hash_blocks(file: &Entry, blocks: &Range<u32>) -> io::Result<Vec<Block>> {
+    Blocks::open(file, MIN_BLOCK)?.hash(blocks)
+}
+
+/// True if `digest` is of a copy of this file's attributes, on a file system with any precision of times.
+fn has_attributes(file: &Entry, digest: u64) -> io::Result<bool> {
+    let mut attributes = Attributes::read(file)?;
+    Ok((0..=9).any(|digits| {
+        attributes.modified.1 -= attributes.modified.1 % 10_i64.pow(digits);
+        attributes.digest(file) == digest
+    }))
+}
+
+/// Describes a part of a moved file. None if the file is gone or hidden, or changes meanwhile.
+///
+/// The digest has the exact time, because a service can write on both hosts within one second. A file that cannot be
+/// read has the shape `Other`, so it differs. An error would keep the former home from ever taking a copy.
 fn describe(root: &Entry, place: &Path, path: &Path, blocks: &Range<u32>) -> Result<Option<Description>, CopyError> {
-    let Some(file) = root.find(path, place)?.filter(|file| file.metadata.is_file()) else { return Ok(None) };
-    let described = Description::of(&file, blocks, MIN_BLOCK);
-    if root.find(path, place)?.is_none_or(|after| stamp_of(&after) != stamp_of(&file)) {
+    let find = || match root.find(path, place) {
+        Err(CopyError::MountPoint(_)) => Ok(None),
+        found => found,
+    };
+    let Some(file) = find()?.filter(|file| file.metadata.is_file()) else { return Ok(None) };
+    let attributes = Attributes::read(&file);
+    let hashed = hash_blocks(&file, blocks);
+    if find()?.is_none_or(|after| stamp_of(&after) != stamp_of(&file)) {
         return Ok(None);
     }
-    described.map(Some).at(&place.join(path))
+
+    let attributes = attributes.at(&place.join(path))?.digest(&file);
+    let (shape, blocks) = match hashed {
+        Ok(blocks) => (Shape::File, blocks),
+        Err(error) if error.raw_os_error().is_some_and(|code| DAMAGE.contains(&code)) => (Shape::Other, Vec::new()),
+        Err(error) => return Err(error).at(&place.join(path)),
+    };
+    Ok(Some(Description { shape, attributes, names: 0, blocks }))
 }
 
 /// Adds the files of the original at `place` to `differing` that have other bytes at the new home, with the same size

@@ -94,3 +94,29 @@ fn former_home_skips_the_files_that_the_new_home_has_written_and_names_a_large_o
     assert_eq!(differing.count, 1);
     assert_eq!(compare(&original.join("large"), &moved.join("large")).first, ["data"]);
 }
+
+#[test]
+fn former_home_tells_a_write_in_the_same_second_from_a_coarser_time() {
+    let folder = TempDir::new().unwrap();
+    let [original, moved] = ["original", "moved"].map(|name| folder.path().join(name));
+    for (name, nanoseconds) in [("written", 900_000_000), ("coarse", 0), ("finer", 123_456_700)] {
+        for (root, byte, nanoseconds) in [(&original, 1, 123_456_789), (&moved, 2, nanoseconds)] {
+            write_lookalike(&root.join(name), byte);
+            let time = SystemTime::UNIX_EPOCH + Duration::new(7, nanoseconds);
+            File::open(root.join(name)).unwrap().set_modified(time).unwrap();
+        }
+    }
+    assert_eq!(compare(&original, &moved).first, ["data/coarse", "data/finer"]);
+}
+
+#[test]
+fn former_home_skips_a_file_that_a_mount_hides_at_the_new_home() {
+    disks::with_own_mounts("former_home_skips_a_file_that_a_mount_hides_at_the_new_home", |hosts| {
+        for root in ["original", "moved"] {
+            write_lookalike(&hosts.path(root).join("a/file"), 1);
+        }
+        write_lookalike(&hosts.path("other/file"), 2);
+        rustix::mount::mount_bind(hosts.path("other"), hosts.path("moved/a")).unwrap();
+        assert_eq!(compare(&hosts.path("original"), &hosts.path("moved")).count, 0);
+    });
+}
