@@ -47,6 +47,17 @@ fn trim_zeros(mut bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }
 
+/// The [hash](Block::hash) of a block with these bytes.
+pub(crate) fn hash_block(bytes: &[u8]) -> [u8; 12] {
+    let hash = blake3::hash(trim_zeros(bytes));
+    std::array::from_fn(|at| hash.as_bytes()[at])
+}
+
+/// The start of a block's hash. It serves to find a block, and not to verify one.
+pub(crate) fn shorten_hash(hash: &[u8; 12]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|at| hash[at]))
+}
+
 /// The bytes of an entry that take room on a disk.
 pub(crate) fn count_bytes(entry: &Entry) -> u64 {
     if entry.metadata.is_file() { entry.metadata.len().min(entry.metadata.blocks() * 512) } else { 0 }
@@ -105,10 +116,9 @@ impl Blocks {
     /// Returns the next block that is not a hole, with its hash.
     pub(crate) fn next_hashed(&mut self) -> io::Result<Option<(Block, &[u8])>> {
         let block_size = self.block_size;
-        Ok(self.next()?.map(|(offset, bytes)| {
-            let hash = blake3::hash(trim_zeros(bytes));
-            (Block { index: (offset / block_size) as u32, hash: std::array::from_fn(|at| hash.as_bytes()[at]) }, bytes)
-        }))
+        Ok(self
+            .next()?
+            .map(|(offset, bytes)| (Block { index: (offset / block_size) as u32, hash: hash_block(bytes) }, bytes)))
     }
 
     /// The hashes of the blocks that have these indexes.

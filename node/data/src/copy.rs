@@ -1,15 +1,18 @@
 //! The side that holds the copy of a group of folders and files.
 //!
-//! Its folder has the files `state.json` and `parents.json`, the journal and the history. Each root has a staging
-//! folder on the file system of its final place. The staging folders, with the journal replayed, always hold one whole
-//! cut.
+//! Its folder has the files `state.json` and `parents.json`, the journal, the kept blocks and the history. Each root
+//! has a staging folder on the file system of its final place. The staging folders, with the journal replayed, always
+//! hold one whole cut.
 
 mod age;
 mod apply;
 mod damage;
 mod deletions;
+mod finder;
 mod journal;
+mod kept;
 mod ledger;
+mod moved;
 mod points;
 mod receive;
 mod rehearsal;
@@ -26,7 +29,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use apply::Applier;
 use deletions::{Deletions, Position};
@@ -34,6 +37,7 @@ use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_gossip::invariant::Invariant::WholeState;
 use dunlin_gossip::model::{Receipt, VolumeName};
 use journal::{JournalReader, JournalWriter, Record};
+use kept::{KeptBlocks, delete_kept_blocks};
 use ledger::Ledger;
 pub use ledger::{CopiedRoot, Cut, Member};
 use parking_lot::{Mutex, MutexGuard};
@@ -122,6 +126,8 @@ pub struct GroupCopy {
     receipt: Mutex<Option<Receipt>>,
     /// The number of threads that wait in [`Self::take_files`].
     waiting: AtomicUsize,
+    /// True while [`Self::seal`] waits for the stream to end.
+    is_seal_waiting: AtomicBool,
     /// Each [`PinnedPoint`] holds a clone.
     pins: Arc<()>,
 }
@@ -181,6 +187,7 @@ impl GroupCopy {
             receipt: Mutex::default(),
             freeze_cause: Mutex::default(),
             waiting: AtomicUsize::new(0),
+            is_seal_waiting: AtomicBool::new(false),
             pins: Arc::default(),
         })
     }
@@ -273,6 +280,9 @@ impl GroupCopy {
         let told = channel.send_now(&reply);
         drop(channel);
         let _is_dropped_later = self.drop_uncommitted();
+        if matches!(result, Err(CopyError::NoRoom(_))) {
+            delete_kept_blocks(&self.folder)?;
+        }
         if matches!(result, Err(CopyError::Peer(_))) {
             // The home has lost the data, so no cut waits that would be worth more than this point.
             self.save_before_deletion()?;
@@ -291,7 +301,12 @@ impl GroupCopy {
     /// # Errors
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
+        self.is_seal_waiting.store(true, Ordering::Relaxed);
         let _stream = self.stream.lock();
+        self.is_seal_waiting.store(false, Ordering::Relaxed);
+        if let Err(error) = delete_kept_blocks(&self.folder) {
+            tracing::warn!(%error, "cannot delete the blocks of unfinished cuts");
+        }
         if let Err(error) = self.save_before_deletion().or_else(|error| self.skip_point(error)) {
             // This copy may be the only one left, so a broken history must not keep it from use.
             tracing::warn!(folder = ?self.folder, %error, "applies cuts without the point from before them");
@@ -505,6 +520,12 @@ impl GroupCopy {
         JournalWriter::create(&self.folder.join(JOURNAL), epoch)
     }
 
+    /// Keeps the blocks that the journal has after its last cut and after `gap`. A takeover does not wait for that.
+    fn keep_uncommitted(&self, kept: &mut KeptBlocks, gap: Option<u64>) {
+        let start = gap.unwrap_or_else(|| self.ledger.lock().unapplied.end);
+        kept.add_from_journal(&self.folder.join(JOURNAL), start, || self.is_seal_waiting.load(Ordering::Relaxed));
+    }
+
     /// Frees the room of changes that have not become a cut. Only the stream's thread may call it.
     fn drop_uncommitted(&self) -> Result<(), CopyError> {
         let path = self.folder.join(JOURNAL);
@@ -520,6 +541,7 @@ impl GroupCopy {
         self.replace_ledger(Ledger { stagings, epoch, ..Ledger::default() })?;
         self.reservations.lock().clear();
         self.deletions.lock().forget()?;
+        delete_kept_blocks(&self.folder)?;
         ignore_missing(fs::remove_file(self.folder.join(JOURNAL))).at(&self.folder)
     }
 

@@ -7,6 +7,7 @@ mod check;
 mod clones;
 mod content;
 mod cut;
+mod donors;
 mod foreign;
 mod gaps;
 mod guards;
@@ -15,6 +16,7 @@ mod index;
 mod listing;
 mod log_file;
 mod marks;
+mod naming;
 mod open_files;
 mod overlays;
 mod pending_reads;
@@ -46,6 +48,7 @@ use foreign::ForeignFiles;
 use gaps::Tracker;
 use guards::Guards;
 use index::Inode;
+use naming::Naming;
 use open_files::OpenFiles;
 pub use progress::Progress;
 use recent::RecentFiles;
@@ -114,6 +117,7 @@ pub struct Sender {
     writers: Box<dyn Writers>,
     progress: Arc<Progress>,
     sources: Vec<Source>,
+    naming: Naming,
     watcher: Option<Watcher>,
     recorder: Option<Recorder>,
     resume_log: Option<ResumeLog>,
@@ -231,6 +235,7 @@ impl Sender {
             writers,
             progress,
             sources: Vec::new(),
+            naming: Naming::default(),
             watcher: Some(Watcher::default()),
             recorder: None,
             resume_log: None,
@@ -329,7 +334,7 @@ impl Sender {
     /// A file cannot be read, or the receiver fails.
     pub fn send_changes(&mut self) -> Result<(), CopyError> {
         self.scan_open_files()?;
-        self.run_round(Pace::Free, false).and_then(|_| self.channel.flush()).map_err(|error| self.give_up(error))
+        self.run_round(Pace::Free, false).and_then(|_| self.send_misses()).map_err(|error| self.give_up(error))
     }
 
     /// Returns once the receiver has written the files of its copy to the disk.
@@ -398,6 +403,7 @@ impl Sender {
         if has_head_start {
             self.read_done()?;
         }
+        self.send_misses()?;
         let have_guards_held = self.check_guards()?;
         let mut outlines = Vec::new();
         for (source, before) in self.sources.iter().zip(before) {
@@ -421,8 +427,12 @@ impl Sender {
     }
 
     fn begin_round(&mut self, pace: Pace) -> (Round<'_>, &mut [Source]) {
+        if pace == Pace::Free {
+            self.naming.prepare(&self.sources);
+        }
         let round = Round {
             channel: &mut self.channel,
+            naming: &mut self.naming,
             follows_from: self.follows_from.filter(|_| self.watcher.is_some()),
             clones_from: None,
             cloned_bytes: 0,
@@ -527,6 +537,7 @@ impl Sender {
             self.check = Check::Routine;
             self.pending_check = PendingCheck::None;
         }
+        self.naming.on_commit();
         self.backlog = 0;
         self.is_committed = true;
         self.committed_at = moment;

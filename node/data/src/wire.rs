@@ -132,6 +132,44 @@ pub(crate) enum Command {
     /// Describes the folders above the selected root. The receiver must have allowed that: see
     /// [`Channel::ask_takes_parents`].
     Parents(Parents),
+    /// Writes blocks that the receiver should have to the open file. This and the next three commands need a receiver
+    /// that has allowed them: see [`takes_names`]. No journal has them.
+    Reuse(Run),
+    /// Asks for the named blocks that the receiver has not found. Until then, it takes no cut and ignores each gap.
+    ListMisses,
+    /// Asks for the blocks that the receiver has kept of unfinished cuts. `bytes` is the size of all originals.
+    ListKept { bytes: u64 },
+    /// Says that the open file has the content of another file, below the offset `intact`.
+    Inherit { root: u32, path: WirePath, intact: u64 },
+}
+
+/// The most blocks of a [`Run`].
+pub(crate) const MAX_RUN: usize = 256;
+
+/// Consecutive blocks of a file, by their hashes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Run {
+    /// The root and the path of a file that has the blocks at the same offsets, or had them earlier in this cut.
+    pub(crate) donor: Option<(u32, WirePath)>,
+    /// The index of the first block.
+    pub(crate) first: u32,
+    pub(crate) block_size: u32,
+    /// The bytes of the last block.
+    pub(crate) last_length: u32,
+    pub(crate) hashes: Vec<[u8; 12]>,
+}
+
+impl Run {
+    pub(crate) fn is_within_limits(&self) -> bool {
+        (1..=MAX_RUN).contains(&self.hashes.len())
+            && self.first.checked_add(self.hashes.len() as u32).is_some()
+            && self.last_length <= self.block_size
+            && u64::from(self.block_size) <= MAX_BLOCK
+    }
+
+    pub(crate) fn count_bytes(&self) -> u64 {
+        (self.hashes.len() as u64).saturating_sub(1) * u64::from(self.block_size) + u64::from(self.last_length)
+    }
 }
 
 /// The blocks of the [`Command::Describe`] that asks for [`Reply::TakesParents`]. A receiver of 0.5.0 answers each
@@ -144,16 +182,23 @@ const FIXED_FLAGS: u32 = 0b1101;
 const TAKES_RENAMES: u32 = 0b0010;
 /// The flag that allows paths of up to [`MAX_PATH`]. A receiver of 0.5.0 would confirm a cut that it cannot apply.
 const TAKES_LONG_PATHS: u32 = 0b1_0000;
+/// The flag that allows [`Command::Reuse`].
+const TAKES_NAMES: u32 = 0b10_0000;
 
 /// Ends the answer to [`Command::List`] with the root's flags, as a block that no entry follows.
 pub(crate) fn encode_flags(takes_renames: bool) -> Reply {
-    let index = FIXED_FLAGS | TAKES_LONG_PATHS | if takes_renames { TAKES_RENAMES } else { 0 };
+    let index = FIXED_FLAGS | TAKES_LONG_PATHS | TAKES_NAMES | if takes_renames { TAKES_RENAMES } else { 0 };
     Reply::Blocks(vec![Block { index, hash: Block::UNKNOWN }])
 }
 
 /// True if the last blocks of the answer to [`Command::List`] allow renames.
 pub(crate) fn takes_renames(blocks: &[Block]) -> bool {
     blocks.first().is_some_and(|block| block.index & TAKES_RENAMES != 0)
+}
+
+/// True if the last blocks of the answer to [`Command::List`] allow blocks to be named.
+pub(crate) fn takes_names(blocks: &[Block]) -> bool {
+    blocks.first().is_some_and(|block| block.index & TAKES_NAMES != 0)
 }
 
 /// The most bytes of a path that the last blocks of the answer to [`Command::List`] allow.
@@ -247,6 +292,14 @@ pub(crate) enum Reply {
     HasKnown(WirePath),
     /// The receiver knows [`Command::Parents`].
     TakesParents,
+    /// A part of the answer to `ListMisses`: the indexes of blocks that a file lacks. `Done` ends the answer.
+    Missed {
+        root: u32,
+        path: WirePath,
+        blocks: Vec<Range<u32>>,
+    },
+    /// A part of the answer to `ListKept`: short hashes of blocks. `Done` ends the answer.
+    Kept(Vec<u64>),
 }
 
 /// Appends a message, with its length in front.
@@ -377,5 +430,12 @@ mod tests {
 
         let of_0_5_0 = Block { index: FIXED_FLAGS | TAKES_RENAMES, hash: Block::UNKNOWN };
         assert_eq!(decode_max_path(&[of_0_5_0]), 4_090);
+    }
+
+    #[test]
+    fn only_receiver_with_the_flag_gets_names_of_blocks() {
+        let Reply::Blocks(own) = encode_flags(false) else { panic!("the flags are a block") };
+        assert!(takes_names(&own));
+        assert!(!takes_names(&[Block { index: FIXED_FLAGS | TAKES_RENAMES, hash: Block::UNKNOWN }]));
     }
 }

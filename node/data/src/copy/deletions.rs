@@ -15,6 +15,7 @@ use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
 use super::damage::DamagedFile;
+use super::moved::MovedFiles;
 use super::{CopiedRoot, Ledger};
 use crate::blocks::count_bytes;
 use crate::error::{AtPath as _, CopyError};
@@ -47,14 +48,35 @@ pub(super) struct Amount {
     truncated: u64,
 }
 
+impl std::ops::AddAssign for Amount {
+    fn add_assign(&mut self, other: Self) {
+        self.files += other.files;
+        self.weight += other.weight;
+        self.truncated += other.truncated;
+    }
+}
+
 impl Amount {
+    /// A name without content.
+    pub(super) const NAME: Self = Self { files: 1, weight: FILE_WEIGHT, truncated: 0 };
+
+    /// The content of an entry, as this many names of it count in the size of a tree.
+    pub(super) fn of_content(entry: &Entry, names: u64) -> Self {
+        Self { files: 0, weight: count_bytes(entry).saturating_mul(names), truncated: 0 }
+    }
+
+    /// This amount, as a removal and not a truncation has taken it.
+    pub(super) const fn into_removal(self) -> Self {
+        Self { truncated: 0, ..self }
+    }
+
     /// Measures the files of a tree, until `is_enough`.
-    pub(super) fn measure(root: &Entry, label: &Path, is_enough: impl Fn(Self) -> bool) -> Result<Self, CopyError> {
+    fn measure(root: &Entry, label: &Path, is_enough: impl Fn(Self) -> bool) -> Result<Self, CopyError> {
         let mut amount = Self::default();
         let walked = walk(root, label, |_, entry| {
             if !entry.metadata.is_dir() {
-                amount.files += 1;
-                amount.weight += FILE_WEIGHT + count_bytes(entry).min(entry.metadata.len());
+                amount += Self::NAME;
+                amount += Self::of_content(entry, 1);
             }
             if is_enough(amount) { Err(CopyError::Cancelled) } else { Ok(()) }
         });
@@ -186,6 +208,7 @@ pub(super) struct Deletions {
     written: BTreeMap<VolumeName, u64>,
     /// The removals of the runs that got a point in the last day, by their starts.
     recent: BTreeMap<Instant, BTreeMap<VolumeName, Amount>>,
+    pub(super) moved: MovedFiles,
 }
 
 impl Deletions {
@@ -197,7 +220,14 @@ impl Deletions {
         };
         // Version 0.3.0, which ignores this file, may have run since and applied the journal.
         last.take_if(|last| last.point.is_none() && last.before.epoch != ledger.epoch);
-        Ok(Self { file, last, run: None, written: BTreeMap::new(), recent: BTreeMap::new() })
+        Ok(Self {
+            file,
+            last,
+            run: None,
+            written: BTreeMap::new(),
+            recent: BTreeMap::new(),
+            moved: MovedFiles::default(),
+        })
     }
 
     /// The cut that has to become a point before any later one is applied.
@@ -230,8 +260,8 @@ impl Deletions {
         }
     }
 
-    /// Records a removal in the coming cut. `amount` is none for an entry that only the journal has.
-    pub(super) fn on_removal(&mut self, root: &VolumeName, amount: Option<Amount>, ledger: &Ledger) {
+    /// Records a removal in the coming cut.
+    pub(super) fn on_removal(&mut self, root: &VolumeName, amount: Amount, ledger: &Ledger) {
         let now = Instant::now();
         let run = self.run.get_or_insert_with(|| Run {
             before: Position::of_last_cut(ledger),
@@ -244,12 +274,27 @@ impl Deletions {
             before_window: BTreeMap::new(),
         });
 
-        let amount = amount.unwrap_or(Amount { files: 1, truncated: 0, weight: FILE_WEIGHT });
-        let sum = run.removed.entry(root.clone()).or_default();
-        sum.files += amount.files;
-        sum.truncated += amount.truncated;
-        sum.weight += amount.weight;
+        *run.removed.entry(root.clone()).or_default() += amount;
         *run.shrinkage.entry(root.clone()).or_default() += amount.weight.cast_signed();
+    }
+
+    /// Takes back the removal of a file that stays under another name. Its shrinkage cancels the writes to that name.
+    pub(super) fn undo_removal(&mut self, root: &VolumeName, amount: Amount) {
+        let Some(run) = &mut self.run else { return };
+        if let Some(sum) = run.removed.get_mut(root) {
+            sum.files = sum.files.saturating_sub(amount.files);
+            sum.weight = sum.weight.saturating_sub(amount.weight);
+        }
+        if run.cuts == 0 && run.removed.values().all(|sum| sum.weight == 0) {
+            self.run = None;
+        }
+    }
+
+    /// Forgets the changes of a broken stream, if no cut has had a removal. The next stream brings them again.
+    pub(super) fn forget_uncommitted(&mut self) {
+        self.run.take_if(|run| run.cuts == 0);
+        self.written.clear();
+        self.moved.put_back_taken();
     }
 
     /// Records files or bytes that the coming cut writes.
@@ -280,6 +325,7 @@ impl Deletions {
     /// Judges a cut before it is committed.
     pub(super) fn on_cut(&mut self, roots: &[CopiedRoot]) -> Result<(), CopyError> {
         let written = std::mem::take(&mut self.written);
+        self.moved.on_cut();
         self.recent.retain(|began, _| began.elapsed() < DAY);
         let is_mass = self.is_under_way() || self.deserves_point(roots)?;
         let Some(run) = &mut self.run else { return self.update(|last| last.is_over = true) };
@@ -365,6 +411,7 @@ impl Deletions {
         ignore_missing(fs::remove_file(&self.file)).at(&self.file)?;
         self.last = None;
         self.run = None;
+        self.moved = MovedFiles::default();
         Ok(())
     }
 

@@ -96,6 +96,11 @@ impl JournalWriter {
         self.file.set_len(self.length).at(&self.path).map(|()| true)
     }
 
+    /// The offset of the last gap since the last cut.
+    pub(super) fn find_gap(&self) -> Option<u64> {
+        self.gap.as_ref().map(|(offset, _)| *offset)
+    }
+
     pub(super) fn forget_gap(&mut self) {
         self.gap = None;
     }
@@ -113,7 +118,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    fn write_buffer(&mut self) -> Result<(), CopyError> {
+    /// Makes all records readable.
+    pub(super) fn write_buffer(&mut self) -> Result<(), CopyError> {
         check_room(&self.file, self.path.parent().unwrap_or(&self.path), self.buffer.len() as u64)?;
         self.file.write_all_at(&self.buffer, self.length).at(&self.path)?;
         self.checksum.update(&self.buffer);

@@ -17,10 +17,12 @@ use dunlin_gossip::time::Wall;
 use super::apply::{Applier, label};
 use super::damage::FirstCut;
 use super::deletions::Counts;
+use super::finder::{Finder, Wanted};
 use super::journal::{JournalWriter, Record};
+use super::kept::KeptBlocks;
 use super::ledger::Ledger;
 use super::rehearsal::Rehearsal;
-use super::tally::Tally;
+use super::tally::{Tally, excuse_moves};
 use super::{CopiedRoot, Cut, GroupCopy, Member, StreamContext};
 use crate::attributes::Attributes;
 use crate::blocks::{Blocks, MAX_BLOCK, MIN_BLOCK, count_bytes};
@@ -31,7 +33,7 @@ use crate::staging::{Staging, find_device, identify};
 use crate::tree::{Entry, Summary, walk};
 use crate::wire::boots::{Greeting, flag_boot};
 use crate::wire::{
-    Channel, Command, Commit, Description, HASHES_PER_MESSAGE, PARENTS_QUESTION, Reply, Shape, digest_known,
+    Channel, Command, Commit, Description, HASHES_PER_MESSAGE, PARENTS_QUESTION, Reply, Run, Shape, digest_known,
     encode_flags, read_frame, read_payload,
 };
 
@@ -84,6 +86,7 @@ pub(super) struct Receiver<'a> {
     selected: usize,
     direct: Applier,
     unpacker: Unpacker,
+    finder: Finder,
     journal: JournalWriter,
     emptied_at: Instant,
     /// The root that the journal has selected in the current cut, and whether that cut has its barrier.
@@ -111,7 +114,11 @@ impl<'a> Receiver<'a> {
         roots: &'a [CopiedRoot],
         is_saved: bool,
     ) -> Result<Self, CopyError> {
+        // A crash leaves an unfinished cut in the journal.
+        let mut kept = KeptBlocks::open(&copy.folder)?;
+        copy.keep_uncommitted(&mut kept, None);
         let journal = copy.prepare(roots)?;
+        copy.deletions.lock().forget_uncommitted();
         let cut = copy.cut();
         let members = || cut.iter().flat_map(|cut| &cut.members);
         Ok(Self {
@@ -132,6 +139,7 @@ impl<'a> Receiver<'a> {
             unapplied: Unapplied::default(),
             selected: 0,
             unpacker: Unpacker::default(),
+            finder: Finder::new(kept, roots.len()),
             direct: Applier::new(false),
             journal,
             emptied_at: Instant::now(),
@@ -147,12 +155,15 @@ impl<'a> Receiver<'a> {
         })
     }
 
-    /// Returns at [`Command::Seal`]. If the stream breaks first, the copy keeps its tail.
+    /// Returns at [`Command::Seal`]. If the stream breaks first, the copy keeps its tail and the later blocks.
     pub(super) fn run(&mut self, scope: &'a Scope<'a, '_>) -> Result<(), CopyError> {
         let result = self.take_commands(scope);
-        if matches!(result, Err(CopyError::Stream(_)))
-            && let Err(error) = self.commit_tail()
-        {
+        if !matches!(result, Err(CopyError::Stream(_))) {
+            return result;
+        }
+        let _is_sent_again = self.journal.write_buffer();
+        self.copy.keep_uncommitted(&mut self.finder.kept, self.journal.find_gap());
+        if let Err(error) = self.commit_tail() {
             tracing::warn!(folder = ?self.copy.folder, %error, "cannot keep the writes since the last cut");
         }
         result
@@ -185,7 +196,15 @@ impl<'a> Receiver<'a> {
                     *self.copy.receipt.lock() = receipt.take();
                     self.keep_saving(scope)?;
                 }
+                Command::Reuse(run) => self.reuse(&run)?,
+                Command::ListMisses => self.list_misses()?,
+                Command::ListKept { bytes } => self.list_kept(bytes)?,
+                Command::Inherit { root, path, intact } => {
+                    self.tallies[self.selected].record_heir(root as usize, path.into(), intact);
+                }
+                Command::Gap if self.finder.has_misses() => receipt = None,
                 Command::Gap if self.number.is_some() => {
+                    excuse_moves(&mut self.tallies, self.roots, &self.stagings, self.copy)?;
                     self.journal.mark_gap()?;
                     self.receipt_at_gap = receipt.take();
                     self.counts_at_gap = self.copy.deletions.lock().copy_counts();
@@ -216,8 +235,7 @@ impl<'a> Receiver<'a> {
                 Command::Select(_) | Command::List { .. } | Command::Describe { .. } | Command::Seal | Command::Gap => {
                     return Err(CopyError::Protocol);
                 }
-                change if self.is_whole[self.selected] => self.write_to_journal(change, &payload)?,
-                change => self.direct.apply(&self.stagings[self.selected], change, &payload)?,
+                change => self.take_change(change, &payload)?,
             }
             if count % COMMANDS_PER_CHECK == 0 {
                 self.staging().check_room(0)?;
@@ -246,6 +264,62 @@ impl<'a> Receiver<'a> {
     fn reply(&mut self, reply: &Reply) -> Result<(), CopyError> {
         self.replied_at = crate::now();
         self.channel.send_now(reply)
+    }
+
+    fn take_change(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
+        self.finder.on_change(self.selected, &change);
+        if self.is_whole[self.selected] {
+            self.write_to_journal(change, payload)
+        } else {
+            self.direct.apply(&self.stagings[self.selected], change, payload)
+        }
+    }
+
+    /// Turns each named block into an ordinary write, or into a miss.
+    fn reuse(&mut self, run: &Run) -> Result<(), CopyError> {
+        if !run.is_within_limits() {
+            return Err(CopyError::Protocol);
+        }
+        let mut donor = None;
+        if let Some((root, path)) = &run.donor {
+            let staging = self.stagings.get(*root as usize).ok_or(CopyError::Protocol)?;
+            let found = self.tallies[*root as usize].find(path.as_ref(), staging)?;
+            donor = found.filter(|entry| entry.metadata.is_file()).and_then(|file| file.open_for_reading().ok());
+        }
+        if !self.is_whole[self.selected] {
+            self.staging().check_room(run.count_bytes())?;
+        }
+
+        let end = run.first + run.hashes.len() as u32;
+        let mut block = Vec::new();
+        for (index, hash) in (run.first..end).zip(&run.hashes) {
+            let offset = u64::from(index) * u64::from(run.block_size);
+            let length = if index + 1 == end { run.last_length } else { run.block_size };
+            let wanted = Wanted { hash, donor: donor.as_ref(), offset, length: length as usize };
+            if self.finder.find(&wanted, self.copy, &mut self.journal, &mut block)? {
+                self.take_change(Command::Write { offset, length }, &block)?;
+            } else {
+                self.finder.record_miss(self.selected, index);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the misses. No cut is dated from this reply, because it can follow the cut's moment.
+    fn list_misses(&mut self) -> Result<(), CopyError> {
+        self.finder.take_misses().iter().try_for_each(|reply| self.channel.send(reply, &[]))?;
+        self.channel.send_now(&Reply::Done)
+    }
+
+    /// Lists the kept blocks for originals of this size. Most are outdated if they take over twice as much.
+    fn list_kept(&mut self, bytes: u64) -> Result<(), CopyError> {
+        if self.finder.kept.count_bytes() / 2 > bytes {
+            self.finder.kept.delete()?;
+        }
+        for hashes in self.finder.kept.list_hashes().chunks(HASHES_PER_MESSAGE) {
+            self.channel.send(&Reply::Kept(hashes.to_vec()), &[])?;
+        }
+        self.channel.send_now(&Reply::Done)
     }
 
     fn write_to_journal(&mut self, change: Command, payload: &[u8]) -> Result<(), CopyError> {
@@ -292,6 +366,13 @@ impl<'a> Receiver<'a> {
         if !self.journal.rewind_to_gap()? {
             return Ok(());
         }
+        if self
+            .stagings
+            .iter()
+            .any(|it| it.check_room_for_entries(self.unapplied.entries, self.unapplied.bytes).is_err())
+        {
+            self.finder.kept.delete()?;
+        }
         self.copy.deletions.lock().rewind(std::mem::take(&mut self.counts_at_gap));
         self.prepare_commit()?;
         // The lag counts cuts alone. But a point that has the time of the last cut must not pass for this state.
@@ -337,6 +418,12 @@ impl<'a> Receiver<'a> {
     }
 
     fn commit(&mut self, Commit { number, after_reply, bytes, is_checked }: Commit) -> Result<(), CopyError> {
+        if self.finder.has_misses() {
+            return Err(CopyError::Protocol);
+        }
+        self.finder.on_commit()?;
+        excuse_moves(&mut self.tallies, self.roots, &self.stagings, self.copy)?;
+
         let at = self.replied_at.plus(after_reply);
         let mut members = Vec::new();
         for root in self.roots {

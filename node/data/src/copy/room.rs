@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::damage::{DamagedFile, MAX_DAMAGED, name_files};
+use super::kept::delete_kept_blocks;
 use super::{GroupCopy, StreamContext};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::{Point, PointKind, Room};
@@ -28,7 +29,10 @@ impl GroupCopy {
         if self.shortage.lock().is_some_and(|(at, free)| at.elapsed() < HOUR && room.free < free + room.margin) {
             return Err(CopyError::NoRoom(self.history_folder()));
         }
-        let saved = self.save_point(PointKind::Hourly);
+        let mut saved = self.save_point(PointKind::Hourly);
+        if matches!(saved, Err(CopyError::NoRoom(_))) && delete_kept_blocks(&self.folder)? {
+            saved = self.save_point(PointKind::Hourly);
+        }
         *self.shortage.lock() = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
         saved
     }
@@ -85,7 +89,7 @@ impl GroupCopy {
             let saved = save();
             // A request for room does nothing while the upkeep has the history, so it gets a second chance.
             if !matches!(saved, Err(CopyError::NoRoom(_)))
-                || !(self.thin_history(context)? || self.thin_history(context)?)
+                || !(delete_kept_blocks(&self.folder)? || self.thin_history(context)? || self.thin_history(context)?)
             {
                 return saved;
             }

@@ -1,18 +1,26 @@
 //! Crashes a copy at each step of its journal.
 
+use std::collections::HashMap;
+
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
+use crate::blocks::hash_block;
+use crate::packing::Unpacker;
 use crate::tests::model::change_some;
 use crate::tests::{Hosts, Tree, describe, make_cut};
-use crate::wire::{read_frame, read_payload};
+use crate::wire::{Run, read_frame, read_payload};
 
 impl GroupCopy {
     /// Returns once the files are those of the last cut.
     pub(crate) fn apply_journal(&self) {
         self.save_before_deletion().unwrap();
         self.catch_up(&mut self.take_files()).unwrap();
+    }
+
+    pub(crate) fn holds_cuts(&self) -> bool {
+        self.deletions.lock().holds_cuts()
     }
 
     /// Works as if the home had confirmed the last cut for an hour.
@@ -30,12 +38,14 @@ impl GroupCopy {
 pub(crate) struct Shadow {
     staging: Staging,
     applier: Applier,
+    /// Each block that was ever written, by its hash.
+    blocks: HashMap<[u8; 12], Vec<u8>>,
 }
 
 impl Shadow {
     pub(crate) fn new(path: &Path) -> Self {
         ignore_missing(fs::remove_dir_all(path)).unwrap();
-        Self { staging: Staging::open(path).unwrap(), applier: Applier::new(false) }
+        Self { staging: Staging::open(path).unwrap(), applier: Applier::new(false), blocks: HashMap::new() }
     }
 
     /// Applies whole messages of a sender. Returns true if the last one is a gap.
@@ -45,8 +55,15 @@ impl Shadow {
         while !bytes.is_empty() {
             let command = read_frame(&mut bytes).unwrap();
             read_payload(&command, &mut bytes, &mut payload).unwrap();
-            is_gap = matches!(command, Command::Gap);
+            is_gap = matches!(command, Command::Gap) || (is_gap && matches!(command, Command::ListMisses));
+            let block = match command {
+                Command::WritePacked { size, .. } => Unpacker::default().unpack(&payload, size).unwrap().to_vec(),
+                _ => payload.clone(),
+            };
+            self.blocks.insert(hash_block(&block), block);
             match command {
+                Command::Reuse(run) => self.reuse(&run),
+                Command::ListMisses | Command::ListKept { .. } | Command::Inherit { .. } => {}
                 Command::Select(_) | Command::List { .. } | Command::Commit(_) => {}
                 Command::Describe { .. } | Command::Parents(_) => {}
                 Command::Gap | Command::TailObstacle(_) | Command::FreezeCause(_) | Command::Clock(_) => {}
@@ -54,6 +71,18 @@ impl Shadow {
             }
         }
         is_gap
+    }
+
+    fn reuse(&mut self, run: &Run) {
+        let start = u64::from(run.first) * u64::from(run.block_size);
+        let mut bytes = Vec::new();
+        for (count, hash) in (1..).zip(&run.hashes) {
+            bytes.extend(&self.blocks[hash]);
+            bytes.resize(count * run.block_size as usize, 0);
+        }
+        bytes.truncate(run.count_bytes() as usize);
+        let write = Command::Write { offset: start, length: bytes.len() as u32 };
+        self.applier.apply(&self.staging, write, &bytes).unwrap();
     }
 }
 

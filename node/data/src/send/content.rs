@@ -6,7 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::clones::start_writeback;
+use super::donors::{Donor, Keys, MIN_LARGE};
 use super::index::{Content, Inode, inode_of};
+use super::naming::join_runs;
 use super::open_files::Access;
 use super::resume::Waits;
 use super::round::{Pace, Round};
@@ -16,7 +18,7 @@ use crate::attributes::Attributes;
 use crate::blocks::{Block, Blocks, count_bytes};
 use crate::error::{AtPath as _, CopyError};
 use crate::tree::{Entry, Identity, stamp_of};
-use crate::wire::{Command, Kind};
+use crate::wire::{Command, Kind, Run};
 use crate::write_events::{FileWatch, Written};
 
 /// The most files of a root that are followed.
@@ -127,7 +129,7 @@ impl Followed {
     }
 
     /// Marks these blocks as unread again, because a round has taken them and not finished them.
-    fn put_back(&mut self, blocks: &[Range<u32>], block_size: u64) {
+    pub(super) fn put_back(&mut self, blocks: &[Range<u32>], block_size: u64) {
         let offset = |index: u32| u64::from(index) * block_size;
         if let Unread::Ranges(ranges) = &mut self.unread {
             ranges.extend(blocks.iter().map(|blocks| offset(blocks.start)..offset(blocks.end)));
@@ -178,6 +180,9 @@ struct Update<'a, 'b> {
     round: &'a mut Round<'b>,
     root: usize,
     open: Option<Command>,
+    donor: Option<Donor>,
+    /// The named blocks that wait for their successors.
+    run: Option<Run>,
 }
 
 impl Update<'_, '_> {
@@ -186,6 +191,32 @@ impl Update<'_, '_> {
             self.round.send(self.root, &open, &[])?;
         }
         self.round.send(self.root, command, payload)
+    }
+
+    /// Names a block if the receiver should have it, and sends it otherwise.
+    fn send_block(&mut self, block: Block, bytes: &[u8]) -> Result<(), CopyError> {
+        let block_size = self.round.block_size;
+        let Some(next) = self.round.naming.name(block, bytes.len(), block_size, self.donor.as_ref()) else {
+            let offset = u64::from(block.index) * block_size;
+            return self.send(&Command::Write { offset, length: bytes.len() as u32 }, bytes);
+        };
+        if !self.run.as_mut().is_some_and(|run| join_runs(run, &next)) {
+            self.send_run()?;
+            self.run = Some(next);
+        }
+        Ok(())
+    }
+
+    fn send_run(&mut self) -> Result<(), CopyError> {
+        self.run.take().map_or(Ok(()), |run| self.send(&Command::Reuse(run), &[]))
+    }
+
+    /// Tells the receiver if the file, which now has these blocks, has the content of its donor.
+    fn send_inheritance(&mut self, blocks: &[Block], size: u64) -> Result<(), CopyError> {
+        let Some(donor) = self.donor.take() else { return Ok(()) };
+        let Some(end) = donor.find_intact_end(blocks, self.round.block_size) else { return Ok(()) };
+        let path = donor.path.as_path().into();
+        self.send(&Command::Inherit { root: donor.root as u32, path, intact: end.min(size) }, &[])
     }
 
     /// Brings a range of the copy and of `blocks` up to date. Returns false if the round's budget was spent first.
@@ -206,12 +237,12 @@ impl Update<'_, '_> {
                 break;
             }
             if blocks.binary_search(&block).is_err() {
-                let offset = u64::from(block.index) * block_size;
-                self.send(&Command::Write { offset, length: bytes.len() as u32 }, bytes)?;
+                self.send_block(block, bytes)?;
             }
             new.push(block);
             self.round.progress.advance(bytes.len() as u64)?;
         }
+        self.send_run()?;
         let old = blocks.partition_point(|it| it.index < range.start)..blocks.partition_point(|it| it.index < end);
         for hole in blocks[old.clone()].iter().filter(|it| new.binary_search_by_key(&it.index, |it| it.index).is_err())
         {
@@ -369,7 +400,7 @@ impl Source {
         #[cfg(test)]
         let content =
             if round.progress.ignores_clones.load(std::sync::atomic::Ordering::Relaxed) { file } else { content };
-        let state = FileState {
+        let mut state = FileState {
             reader: Blocks::open(content, round.block_size).at(&label)?,
             size,
             digest: attributes.digest(file),
@@ -378,6 +409,9 @@ impl Source {
             stamp: stamp_of(file),
             is_settled,
         };
+        if self.wait_for_donor(round, path, &mut state, &ranges)? {
+            return Ok(());
+        }
         match clone {
             Some(_) => {
                 round.cloned_bytes += count_bytes(file);
@@ -387,9 +421,61 @@ impl Source {
         }
     }
 
+    /// Returns true if a file is new at its path and may have a donor, and so has to wait until that is chosen.
+    fn wait_for_donor(
+        &mut self,
+        round: &mut Round<'_>,
+        path: &Path,
+        state: &mut FileState,
+        ranges: &[Range<u32>],
+    ) -> Result<bool, CopyError> {
+        let donors = &mut round.naming.donors;
+        let Some(copied) = self.index.get(path) else { return Ok(false) };
+        if !donors.is_active() || donors.has_chosen(self.number, path) {
+            return Ok(false);
+        }
+        let count = state.size.div_ceil(round.block_size);
+        if copied.inode == state.inode {
+            // A rotation may copy a log, and then truncate it.
+            if copied.content.count() >= MIN_LARGE.max(2 * count) {
+                donors.add_departed(self.number, path.to_owned(), copied);
+            }
+            return Ok(false);
+        }
+
+        let first = state.reader.next_hashed().at(&self.path.join(path))?.map(|(block, _)| block);
+        let mut keys = Keys::new(state.inode, first, state.digest, count >= MIN_LARGE);
+        if copied.attributes != 0 && first == copied.content.first() {
+            // The receiver's list has no inodes.
+            if copied.inode == 0 {
+                return Ok(false);
+            }
+            keys = keys.narrow();
+        }
+        if !self.awaiting_donor.contains_key(path) {
+            donors.add_departed(self.number, path.to_owned(), copied);
+            if !donors.may_have(keys) {
+                return Ok(false);
+            }
+            self.put_off(round, path, state)?;
+        }
+        if let Some(followed) = self.followed.get_mut(path) {
+            followed.put_back(ranges, round.block_size);
+        }
+        self.awaiting_donor.insert(path.to_owned(), keys);
+        Ok(true)
+    }
+
     /// Keeps a clone until the hold ends. Meanwhile, a writer that is not frozen may change or remove the original.
     fn keep_clone(&mut self, round: &mut Round<'_>, path: &Path, state: FileState) -> Result<(), CopyError> {
         self.index.set_inode(path, state.inode);
+        self.put_off(round, path, &state)?;
+        self.clones.insert(path.to_owned(), state);
+        Ok(())
+    }
+
+    /// Records that the blocks of a file are sent later.
+    fn put_off(&mut self, round: &mut Round<'_>, path: &Path, state: &FileState) -> Result<(), CopyError> {
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
         copied.is_settled = false;
         // The receiver does not have a new file yet, and would fail to remove it.
@@ -397,7 +483,6 @@ impl Source {
             round.send(self.number, &Command::Open(path.into(), Kind::File { size: 0 }), &[])?;
             round.send(self.number, &Command::Close(state.attributes.clone()), &[])?;
         }
-        self.clones.insert(path.to_owned(), state);
         Ok(())
     }
 
@@ -432,11 +517,17 @@ impl Source {
         let Some(copied) = self.index.get_mut(path) else { return Ok(()) };
         let mut blocks = copied.content.take();
         blocks.truncate(blocks.partition_point(|block| block.index < count));
-        let mut update =
-            Update { round, root: self.number, open: Some(Command::Open(path.into(), Kind::File { size })) };
+        let donor = round.naming.donors.take_chosen(self.number, path);
+        let open = Some(Command::Open(path.into(), Kind::File { size }));
+        let mut update = Update { round, root: self.number, open, donor, run: None };
         let mut is_complete = true;
         for range in ranges {
             is_complete = is_complete && update.send_range(&mut reader, &label, range, &mut blocks)?;
+        }
+        if is_complete {
+            update.send_inheritance(&blocks, size)?;
+        } else if let Some(donor) = update.donor.take() {
+            update.round.naming.donors.put_back(self.number, path, donor);
         }
         if update.open.is_none() || copied.attributes != digest {
             update.send(&Command::Close(attributes), &[])?;
@@ -456,6 +547,7 @@ impl Source {
         copied.is_settled = is_settled && is_complete && !is_unproven;
 
         if has_changed {
+            round.naming.donors.add_file(copied);
             if copied.waits == Waits::LOGGED {
                 round.revoke(self.number, path)?;
             }

@@ -191,7 +191,7 @@ impl Sender {
             let began = Instant::now();
             // After a stall, the changes must not wait for a clone that may fail too.
             self.run_round(Pace::Free, self.stalls == 0)?;
-            self.channel.flush()?;
+            self.send_misses()?;
             self.round_took = began.elapsed();
             if self.is_unchanged() || self.round_took < SHORT_ROUND || self.round_took > previous / 2 {
                 return Ok(());
@@ -344,6 +344,8 @@ impl Sender {
             self.sources.iter_mut().for_each(Source::discard_clones);
         }
         outcome.clones_took += self.send_clones()?;
+        // The originals may have changed since the hold, so a missed block of that state cannot be sent any more.
+        let finding = if self.collect_misses()? { Finding::Disturbed } else { finding };
         outcome.has_stalled = matches!(finding, Finding::Stalled);
         outcome.proof = match finding {
             Finding::Proven(proof) => Some(proof),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use dunlin_gossip::hash::mix;
@@ -57,6 +58,24 @@ impl Content {
             Self::First(_) => 1,
             Self::Many(blocks) => blocks.len() as u64,
         }
+    }
+
+    pub(super) fn first(&self) -> Option<Block> {
+        match self {
+            Self::Empty => None,
+            Self::First(hash) => Some(Block { index: 0, hash: *hash }),
+            Self::Many(blocks) => blocks.first().copied(),
+        }
+    }
+
+    /// Marks the blocks with these indexes as unknown, so that they differ from any block of the original.
+    pub(super) fn forget(&mut self, indexes: &Range<u32>) {
+        let mut blocks = self.take();
+        let start = blocks.partition_point(|block| block.index < indexes.start);
+        for block in blocks[start..].iter_mut().take_while(|block| block.index < indexes.end) {
+            block.hash = Block::UNKNOWN;
+        }
+        *self = Self::of(blocks);
     }
 
     /// Returns at most `count` blocks, from the index `first` on.
@@ -123,15 +142,15 @@ type Entries = BTreeMap<Box<OsStr>, Copied>;
 /// The most inodes whose paths are remembered.
 const MAX_FOUND: usize = 4_096;
 
-/// A Bloom filter of inodes: it can report an inode that was never inserted, but misses none that was.
+/// A Bloom filter of inodes or other digests: it can report one that was never inserted, but misses none that was.
 #[derive(Debug)]
-struct InodeFilter {
+pub(super) struct InodeFilter {
     words: Vec<u64>,
     set_bits: usize,
 }
 
 impl InodeFilter {
-    fn with_room_for(count: usize) -> Self {
+    pub(super) fn with_room_for(count: usize) -> Self {
         Self { words: vec![0; (count / 2).max(256).next_power_of_two()], set_bits: 0 }
     }
 
@@ -143,19 +162,19 @@ impl InodeFilter {
         ((inode as usize / 64) & (self.words.len() - 1), mask)
     }
 
-    fn insert(&mut self, inode: Inode) {
+    pub(super) fn insert(&mut self, inode: Inode) {
         let (word, mask) = self.locate(inode);
         self.set_bits += (mask & !self.words[word]).count_ones() as usize;
         self.words[word] |= mask;
     }
 
-    fn may_contain(&self, inode: Inode) -> bool {
+    pub(super) fn may_contain(&self, inode: Inode) -> bool {
         let (word, mask) = self.locate(inode);
         self.words[word] & mask == mask
     }
 
     /// True if the filter wrongly claims about one inode in 100.
-    const fn is_full(&self) -> bool {
+    pub(super) const fn is_full(&self) -> bool {
         self.set_bits > 16 * self.words.len()
     }
 }
@@ -192,6 +211,16 @@ impl Index {
     }
 
     /// All entries, each with its folder and its name. Both are empty for the root.
+    pub(super) fn list(&self) -> impl Iterator<Item = (&Path, &OsStr, &Copied)> {
+        let root = self.root.iter().map(|copied| (Path::new(""), OsStr::new(""), copied));
+        root.chain(
+            self.folders
+                .iter()
+                .flat_map(|(folder, entries)| entries.iter().map(|(name, copied)| (folder.as_path(), &**name, copied))),
+        )
+    }
+
+    /// Does the work of [`Self::list`] for a caller that changes the entries.
     pub(super) fn list_mut(&mut self) -> impl Iterator<Item = (&Path, &OsStr, &mut Copied)> {
         let root = self.root.iter_mut().map(|copied| (Path::new(""), OsStr::new(""), copied));
         root.chain(

@@ -14,7 +14,7 @@ use crate::file_system::FileSystem;
 use crate::parents::Parents;
 use crate::root::{measure, read_mark};
 use crate::tree::Entry;
-use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, decode_max_path, digest_known, takes_renames};
+use crate::wire::{Command, HASHES_PER_MESSAGE, Reply, decode_max_path, digest_known, takes_names, takes_renames};
 
 /// The highest number of a mark from which a stream continues to count. A container may have written the mark, and
 /// marks above `i64::MAX` are unreadable.
@@ -52,6 +52,7 @@ impl Sender {
             self.read_list(root, &mut files)?;
             has_resumed |= files.len() < announced;
         }
+        self.list_kept_blocks(held)?;
         self.channel.queue(&Command::TailObstacle(None), &[]);
 
         let resumed = known.filter(|_| has_resumed);
@@ -142,6 +143,7 @@ impl Sender {
                     self.record_standby_boot(&blocks);
                     self.sources[root].takes_renames = takes_renames(&blocks);
                     self.sources[root].max_path = decode_max_path(&blocks);
+                    self.naming.is_allowed = takes_names(&blocks);
                     return Ok(());
                 }
                 _ => return Err(CopyError::Protocol),

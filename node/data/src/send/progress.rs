@@ -17,6 +17,9 @@ pub struct Progress {
     /// How often a file was read only where write events said.
     #[cfg(test)]
     pub(crate) reads_by_range: AtomicU64,
+    /// The number of runs of blocks that were named.
+    #[cfg(test)]
+    pub(crate) named_runs: AtomicU64,
     #[cfg(test)]
     pub(crate) reads_of_clones: AtomicU64,
     /// Plants a bug: the sender reads the originals after the freeze.

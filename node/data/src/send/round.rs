@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::Progress;
 use super::guards::Guards;
 use super::index::{Inode, inode_of};
+use super::naming::Naming;
 use super::open_files::{Access, OpenFiles};
 use super::recent::RecentFiles;
 use super::recorder::Recorder;
@@ -62,6 +63,7 @@ pub(super) struct Round<'a> {
     pub(super) watcher: &'a mut Option<Watcher>,
     pub(super) recorder: &'a mut Option<Recorder>,
     pub(super) resume_log: &'a mut Option<ResumeLog>,
+    pub(super) naming: &'a mut Naming,
     pub(super) progress: &'a Progress,
     /// The bytes of changes that were sent since the last cut.
     pub(super) backlog: &'a mut u64,
@@ -96,6 +98,12 @@ impl Round<'_> {
             self.changed_roots.insert(root);
         }
         *self.backlog += payload.len() as u64 + 1;
+        if let Command::Reuse(run) = command {
+            *self.backlog += run.count_bytes();
+            self.naming.is_unconfirmed = true;
+            #[cfg(test)]
+            self.progress.named_runs.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        }
         if let Some(recorder) = self.recorder {
             recorder.on_sent(root, command);
         }
@@ -173,10 +181,13 @@ impl Round<'_> {
         }
         loop {
             distribute(events, sources);
-            for (source, root) in sources.iter_mut().zip(&roots) {
-                while !self.is_spent() && source.has_work() {
-                    source.follow_hints(self, root)?;
-                    source.remove_vanished(self, root)?;
+            while !self.is_spent() && sources.iter().any(Source::has_work) {
+                self.naming.donors.choose(sources);
+                for (source, root) in sources.iter_mut().zip(&roots) {
+                    while !self.is_spent() && source.has_hints() {
+                        source.follow_hints(self, root)?;
+                        source.remove_vanished(self, root)?;
+                    }
                 }
             }
             if sources.iter().any(Source::has_work) {

@@ -16,6 +16,7 @@ use dunlin_gossip::model::Lineage;
 use super::Original;
 use super::clones::Cloner;
 use super::content::{FileState, Followed};
+use super::donors::Keys;
 use super::index::{Copied, Index, Inode, inode_of};
 use super::resume::Waits;
 use super::round::{Pace, Round};
@@ -86,6 +87,8 @@ pub(super) struct Source {
     pub(super) hints: BTreeMap<PathBuf, Hint>,
     /// The folders that are gone, and the hints below them. They are removed last, because they may have a new name.
     vanished: BTreeMap<PathBuf, Hint>,
+    /// The files that wait until their [donors](super::donors) are chosen.
+    pub(super) awaiting_donor: BTreeMap<PathBuf, Keys>,
     /// The entries that rounds have looked at, and for whose locks the sender has yet to wait.
     pub(super) visited: BTreeSet<PathBuf>,
     /// False if the copy spans Btrfs subvolumes, because a rename cannot cross their borders.
@@ -133,6 +136,7 @@ impl Source {
             index: Index::default(),
             hints: [(PathBuf::new(), Hint::Tree)].into(),
             vanished: BTreeMap::new(),
+            awaiting_donor: BTreeMap::new(),
             visited: BTreeSet::new(),
             takes_renames: false,
             max_path: MAX_SHORT_PATH,
@@ -182,6 +186,11 @@ impl Source {
 
     /// True if entries are still to be looked at.
     pub(super) fn has_work(&self) -> bool {
+        self.has_hints() || !self.awaiting_donor.is_empty()
+    }
+
+    /// True if entries can be looked at without waiting for another root.
+    pub(super) fn has_hints(&self) -> bool {
         !self.hints.is_empty() || !self.vanished.is_empty()
     }
 
@@ -300,6 +309,7 @@ impl Source {
         remove_below(&mut self.clones, from);
         self.suspects.retain(|path, block| block.is_some() || !path.starts_with(from));
         rename_below(&mut self.suspects, from, to);
+        rename_below(&mut self.awaiting_donor, from, to);
         rename_below(&mut self.unsent_folders, from, to);
         rename_below(&mut self.unsent_links, from, to);
         rename_below(&mut self.linked, from, to);
@@ -498,6 +508,11 @@ impl Source {
         if self.index.get(path).is_some_and(|copied| copied.shape == Shape::Folder || copied.waits == Waits::LOGGED) {
             round.revoke(self.number, path)?;
         }
+        if round.naming.donors.is_active() {
+            for (path, copied) in self.index.list_below(path) {
+                round.naming.donors.add_departed(self.number, path, copied);
+            }
+        }
         let is_unsent = self.unsent_links.contains_key(path);
         if self.index.remove(path) && !is_unsent {
             round.send(self.number, &Command::Remove(path.into()), &[])?;
@@ -506,6 +521,7 @@ impl Source {
         round.forget(self.number, path);
         remove_below(&mut self.followed, path);
         remove_below(&mut self.clones, path);
+        remove_below(&mut self.awaiting_donor, path);
         remove_below(&mut self.suspects, path);
         remove_below(&mut self.unsent_folders, path);
         remove_below(&mut self.unsent_links, path);

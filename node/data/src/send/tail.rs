@@ -183,7 +183,13 @@ impl Sender {
             }
         }
         self.is_committed &= self.backlog == 0 && !self.sources.iter().any(Source::has_unsent);
-        Ok(is_gap)
+
+        // The gap does not wait for this answer, because the receiver ignores a gap that lacks blocks.
+        let has_misses = self.collect_misses()?;
+        if let Some(tail) = &mut self.tail {
+            tail.is_behind |= has_misses;
+        }
+        Ok(is_gap && !has_misses)
     }
 
     /// Makes a cut, and starts a tail from it if that is wanted and possible. The receiver learns why it is not.

@@ -279,6 +279,7 @@ impl<'a> Trial<'a> {
 fn assert_right_cuts(follows_from: Option<u64>, count: u32) -> u64 {
     let mut hosts = Hosts::new();
     Trial::start(&mut hosts, follows_from, true).assert_right_cuts(count);
+    assert!(hosts.progress.named_runs.load(Ordering::Relaxed) > 0);
     hosts.progress.reads_by_range.load(Ordering::Relaxed)
 }
 

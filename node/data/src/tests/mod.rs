@@ -17,6 +17,7 @@ mod long_paths;
 mod manifests;
 mod marks;
 pub(crate) mod model;
+mod naming;
 mod old_copies;
 mod parents;
 mod resuming;

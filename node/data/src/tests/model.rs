@@ -33,10 +33,10 @@ fn change(root: &Path, rng: &mut ChaCha8Rng) -> io::Result<()> {
     let is_special = fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file() && !found.is_dir());
     let open = || File::options().write(true).create(true).truncate(false).open(&path);
     let offset = rng.random_range(0..8) * BLOCK / 2 + rng.random_range(0..2);
-    match rng.random_range(0..16) {
+    match rng.random_range(0..19) {
         0..=2 => fs::create_dir(&path),
         3 => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)),
-        4 => fs::rename(&path, choose_path(root, rng)),
+        4 | 16 => fs::rename(&path, choose_path(root, rng)),
         5 => fs::hard_link(&path, choose_path(root, rng)),
         6 if rng.random() => symlink(OsStr::from_bytes(NAMES[rng.random_range(0..NAMES.len())]), &path),
         6 => Ok(rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR, 0)?),
@@ -46,6 +46,16 @@ fn change(root: &Path, rng: &mut ChaCha8Rng) -> io::Result<()> {
         9 if rng.random() => Ok(rustix::fs::lsetxattr(&path, "user.note", &[rng.random()], XattrFlags::empty())?),
         9 => Ok(rustix::fs::lremovexattr(&path, "user.note")?),
         10 => open()?.set_len(offset),
+        17 => {
+            let mut bytes = vec![0; (8 * BLOCK + offset) as usize];
+            blake3::Hasher::new().update(&[rng.random_range(0..4)]).finalize_xof().fill(&mut bytes);
+            open()?.write_all_at(&bytes, 0)
+        }
+        18 => {
+            let other = choose_path(root, rng);
+            let is_file = fs::symlink_metadata(&other)?.is_file();
+            if is_file { fs::write(&path, fs::read(other)?) } else { Ok(()) }
+        }
         _ => {
             let length = [1, BLOCK / 2, 2 * BLOCK][rng.random_range(0..3)];
             open()?.write_all_at(&vec![rng.random_range(0..3); length as usize], offset)
@@ -126,15 +136,17 @@ impl Load {
     }
 }
 
-fn run(seed: u64) -> Result<(), CopyError> {
+/// Returns the number of runs of blocks that the last stream has named.
+fn run(seed: u64) -> Result<u64, CopyError> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut hosts = Hosts::new();
     let root = hosts.path("original");
     let load = Load::new(&hosts);
     change_some(&root, &mut rng, 200);
-    // An earlier stream breaks anywhere, or completes. The copy then holds its last cut.
-    if let Ok(mut sender) = hosts.connect_for(rng.random_range(0..40 * BLOCK), load.clone()) {
-        let mut last = None;
+    // Earlier streams break anywhere, or complete. The copy then holds its last cut.
+    let mut last = None;
+    for most in [80, 20] {
+        let Ok(mut sender) = hosts.connect_for(rng.random_range(0..most * BLOCK), load.clone()) else { continue };
         for _ in 0..4 {
             if try_cut(&mut sender).is_err() {
                 break;
@@ -163,13 +175,15 @@ fn run(seed: u64) -> Result<(), CopyError> {
     }
     sender.finish()?;
     assert_eq!(hosts.describe_copy(), describe(&root), "seed {seed}");
-    Ok(())
+    Ok(hosts.progress.named_runs.load(Ordering::Relaxed))
 }
 
 fn run_all(seeds: std::ops::Range<u64>) {
+    let mut named_runs = 0;
     for seed in seeds {
-        run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        named_runs += run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
+    assert!(named_runs > 0);
 }
 
 #[test]

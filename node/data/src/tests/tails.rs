@@ -53,6 +53,46 @@ fn broken_stream_leaves_its_last_gap_under_the_number_of_its_last_cut() {
 }
 
 #[test]
+fn gap_that_lacks_a_named_block_is_not_kept() {
+    with_tail("gap_that_lacks_a_named_block_is_not_kept", |hosts, mut sender| {
+        let at_cut = describe(&hosts.path("original"));
+        let copy = File::options().write(true).open(hosts.copy().join("table")).unwrap();
+        let (block, modified) = (fs::read(hosts.path("original/table")).unwrap(), copy.metadata().unwrap().modified());
+        copy.write_all_at(b"damage", 0).unwrap();
+        fs::rename(hosts.path("original/table"), hosts.path("original/renamed")).unwrap();
+        while sender.has_tail() && hosts.progress.named_runs.load(Ordering::Relaxed) == 0 {
+            sender.seek_gap().unwrap();
+        }
+        sender.has_tail().then_some(())?;
+        copy.write_all_at(&block, 0).and_then(|()| copy.set_modified(modified?)).unwrap();
+
+        drop(sender);
+        hosts.restart();
+        assert_eq!(hosts.describe_copy(), at_cut);
+        Some(())
+    });
+}
+
+#[test]
+fn blocks_after_the_last_gap_are_named_by_the_next_stream() {
+    with_tail("blocks_after_the_last_gap_are_named_by_the_next_stream", |hosts, mut sender| {
+        fs::rename(hosts.path("original/table"), hosts.path("original/renamed")).unwrap();
+        make_gap(&mut sender)?;
+        let mut upload = vec![0; 100 * BLOCK as usize];
+        blake3::Hasher::new().finalize_xof().fill(&mut upload);
+        fs::write(hosts.path("original/upload"), upload).unwrap();
+        sender.send_changes().unwrap();
+
+        drop(sender);
+        make_cut(&mut hosts.connect());
+        assert!(hosts.sent() < 2 * BLOCK);
+        hosts.assert_same();
+        assert_eq!(hosts.group_copy.points().unwrap().len(), 0);
+        Some(())
+    });
+}
+
+#[test]
 fn new_mapped_file_stops_the_tail_until_it_is_unmapped() {
     with_tail("new_mapped_file_stops_the_tail_until_it_is_unmapped", |hosts, mut sender| {
         let mapped = MappedFile::new(&write_blocks(&hosts.path("original/new"), 1));
