@@ -29,7 +29,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use apply::Applier;
 use deletions::{Deletions, Position};
@@ -126,8 +127,6 @@ pub struct GroupCopy {
     receipt: Mutex<Option<Receipt>>,
     /// The number of threads that wait in [`Self::take_files`].
     waiting: AtomicUsize,
-    /// True while [`Self::seal`] waits for the stream to end.
-    is_seal_waiting: AtomicBool,
     /// Each [`PinnedPoint`] holds a clone.
     pins: Arc<()>,
 }
@@ -187,7 +186,6 @@ impl GroupCopy {
             receipt: Mutex::default(),
             freeze_cause: Mutex::default(),
             waiting: AtomicUsize::new(0),
-            is_seal_waiting: AtomicBool::new(false),
             pins: Arc::default(),
         })
     }
@@ -265,12 +263,17 @@ impl GroupCopy {
         // An earlier stream ends as soon as its thread notices that.
         let _stream = self.stream.lock();
         let result = std::thread::scope(|scope| {
+            let mut kept = KeptBlocks::open(&self.folder)?;
+            let end = self.ledger.lock().unapplied.end;
+            kept.add_from_journal(end, Duration::MAX);
+            self.drop_uncommitted()?;
+
             self.release_cuts(context)?;
             if let Some(kind) = last_point {
                 self.save_replaced(kind, context)?;
                 self.deletions.lock().forget()?;
             }
-            Receiver::new(self, context, &mut channel, roots, last_point.is_some())?.run(scope)?;
+            Receiver::new(self, context, &mut channel, roots, kept, last_point.is_some())?.run(scope)?;
             seal(&self.settle()?)
         });
         let reply = result.as_ref().map_or_else(
@@ -279,9 +282,12 @@ impl GroupCopy {
         );
         let told = channel.send_now(&reply);
         drop(channel);
-        let _is_dropped_later = self.drop_uncommitted();
+        // The next stream takes the blocks of a broken one from the journal. A takeover should not wait for that.
+        if !matches!(result, Err(CopyError::Stream(_))) {
+            let _is_dropped_later = self.drop_uncommitted();
+        }
         if matches!(result, Err(CopyError::NoRoom(_))) {
-            delete_kept_blocks(&self.folder)?;
+            let _is_deleted_later = delete_kept_blocks(&self.folder);
         }
         if matches!(result, Err(CopyError::Peer(_))) {
             // The home has lost the data, so no cut waits that would be worth more than this point.
@@ -301,10 +307,8 @@ impl GroupCopy {
     /// # Errors
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
-        self.is_seal_waiting.store(true, Ordering::Relaxed);
         let _stream = self.stream.lock();
-        self.is_seal_waiting.store(false, Ordering::Relaxed);
-        if let Err(error) = delete_kept_blocks(&self.folder) {
+        if let Err(error) = self.drop_uncommitted().and(delete_kept_blocks(&self.folder)) {
             tracing::warn!(%error, "cannot delete the blocks of unfinished cuts");
         }
         if let Err(error) = self.save_before_deletion().or_else(|error| self.skip_point(error)) {
@@ -520,13 +524,7 @@ impl GroupCopy {
         JournalWriter::create(&self.folder.join(JOURNAL), epoch)
     }
 
-    /// Keeps the blocks that the journal has after its last cut and after `gap`. A takeover does not wait for that.
-    fn keep_uncommitted(&self, kept: &mut KeptBlocks, gap: Option<u64>) {
-        let start = gap.unwrap_or_else(|| self.ledger.lock().unapplied.end);
-        kept.add_from_journal(&self.folder.join(JOURNAL), start, || self.is_seal_waiting.load(Ordering::Relaxed));
-    }
-
-    /// Frees the room of changes that have not become a cut. Only the stream's thread may call it.
+    /// Frees the room of changes that have not become a cut. The caller must hold the lock `stream`.
     fn drop_uncommitted(&self) -> Result<(), CopyError> {
         let path = self.folder.join(JOURNAL);
         let end = self.ledger.lock().unapplied.end;

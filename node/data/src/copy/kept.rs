@@ -8,9 +8,11 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use dunlin_atomic_file::ignore_missing;
 
+use super::JOURNAL;
 use super::journal::{JournalReader, Record};
 use crate::blocks::{MAX_BLOCK, hash_block, shorten_hash};
 use crate::error::{AtPath as _, CopyError};
@@ -147,12 +149,14 @@ impl KeptBlocks {
         Ok(())
     }
 
-    /// Adds the blocks that a journal has from `start` on, for as long as they fit and `must_stop` returns false.
-    pub(super) fn add_from_journal(&mut self, journal: &Path, start: u64, must_stop: impl Fn() -> bool) {
-        let end = fs::metadata(journal).map_or(0, |journal| journal.len());
+    /// Adds the blocks that the journal has from `start` on, until the disk is full or the time `limit` is over.
+    pub(super) fn add_from_journal(&mut self, start: u64, limit: Duration) {
+        let began = Instant::now();
+        let journal = self.folder.join(JOURNAL);
+        let end = fs::metadata(&journal).map_or(0, |journal| journal.len());
         let mut buffer = Vec::new();
-        let scanned = scan_journal(journal, start..end, |hash, place, bytes| {
-            if must_stop() {
+        let scanned = scan_journal(&journal, start..end, |hash, place, bytes| {
+            if began.elapsed() > limit {
                 return Err(CopyError::Cancelled);
             }
             self.add(hash, place, bytes, &mut buffer)

@@ -13,8 +13,9 @@ use crate::tree::{remove_below, rename_below};
 
 /// The most moved files of a root that are remembered. Further moves count as deletions.
 pub(super) const MAX_MOVED: usize = 100_000;
-/// The moved files are forgotten once no file has moved for this long.
+/// A moved file is forgotten at the first sweep after this time.
 const MEMORY: Duration = Duration::from_hours(24);
+const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 
 /// A file with the content of a removed file.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +24,7 @@ pub(super) struct MovedFile {
     pub(super) intact: u64,
     /// What the removal would have counted as.
     pub(super) amount: Amount,
+    pub(super) at: Instant,
 }
 
 /// The moved files of one copy. They outlast a stream, but not the agent.
@@ -31,7 +33,7 @@ pub(super) struct MovedFiles {
     roots: BTreeMap<VolumeName, BTreeMap<PathBuf, MovedFile>>,
     /// The files that the coming cut overwrites or removes. They are put back if its stream breaks.
     taken: Vec<(VolumeName, PathBuf, MovedFile)>,
-    moved_at: Option<Instant>,
+    swept_at: Option<Instant>,
 }
 
 impl MovedFiles {
@@ -41,7 +43,6 @@ impl MovedFiles {
 
     pub(super) fn insert(&mut self, root: &VolumeName, path: PathBuf, file: MovedFile) {
         self.roots.entry(root.clone()).or_default().insert(path, file);
-        self.moved_at = Some(Instant::now());
     }
 
     /// Forgets a file and returns its amount, if a change from `offset` on destroys moved content.
@@ -76,8 +77,11 @@ impl MovedFiles {
 
     pub(super) fn on_cut(&mut self) {
         self.taken = Vec::new();
-        if self.moved_at.take_if(|at| at.elapsed() > MEMORY).is_some() {
-            self.roots.clear();
+        if self.swept_at.is_none_or(|at| at.elapsed() > SWEEP_INTERVAL) {
+            self.swept_at = Some(Instant::now());
+            for files in self.roots.values_mut() {
+                files.retain(|_, file| file.at.elapsed() < MEMORY);
+            }
         }
     }
 }

@@ -44,6 +44,8 @@ const COMMANDS_PER_CHECK: u64 = 256;
 /// The copy is synced and the journal emptied once the journal is this long or this old.
 const MAX_JOURNAL: u64 = 256 << 20;
 const MAX_JOURNAL_AGE: Duration = Duration::from_secs(60);
+/// The time for keeping the blocks that the commit of a tail drops from the journal. A takeover waits meanwhile.
+const KEEPING_AFTER_GAP: Duration = Duration::from_secs(1);
 
 /// The most room that the changes in the journal take once they are applied.
 #[derive(Default)]
@@ -112,11 +114,9 @@ impl<'a> Receiver<'a> {
         context: &'a dyn StreamContext,
         channel: &'a mut Channel,
         roots: &'a [CopiedRoot],
+        kept: KeptBlocks,
         is_saved: bool,
     ) -> Result<Self, CopyError> {
-        // A crash leaves an unfinished cut in the journal.
-        let mut kept = KeptBlocks::open(&copy.folder)?;
-        copy.keep_uncommitted(&mut kept, None);
         let journal = copy.prepare(roots)?;
         copy.deletions.lock().forget_uncommitted();
         let cut = copy.cut();
@@ -162,9 +162,12 @@ impl<'a> Receiver<'a> {
             return result;
         }
         let _is_sent_again = self.journal.write_buffer();
-        self.copy.keep_uncommitted(&mut self.finder.kept, self.journal.find_gap());
+        if let Some(gap) = self.journal.find_gap() {
+            self.finder.kept.add_from_journal(gap, KEEPING_AFTER_GAP);
+        }
         if let Err(error) = self.commit_tail() {
             tracing::warn!(folder = ?self.copy.folder, %error, "cannot keep the writes since the last cut");
+            let _is_dropped_later = self.copy.drop_uncommitted();
         }
         result
     }

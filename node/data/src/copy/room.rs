@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::damage::{DamagedFile, MAX_DAMAGED, name_files};
 use super::kept::delete_kept_blocks;
-use super::{GroupCopy, StreamContext};
+use super::{GroupCopy, JOURNAL, StreamContext};
 use crate::error::{AtPath as _, CopyError};
 use crate::history::{Point, PointKind, Room};
 use crate::staging::{Staging, check_room};
@@ -30,7 +30,7 @@ impl GroupCopy {
             return Err(CopyError::NoRoom(self.history_folder()));
         }
         let mut saved = self.save_point(PointKind::Hourly);
-        if matches!(saved, Err(CopyError::NoRoom(_))) && delete_kept_blocks(&self.folder)? {
+        if matches!(saved, Err(CopyError::NoRoom(_))) && self.drop_unfinished_cuts()? {
             saved = self.save_point(PointKind::Hourly);
         }
         *self.shortage.lock() = matches!(saved, Err(CopyError::NoRoom(_))).then(|| (Instant::now(), room.free));
@@ -89,11 +89,20 @@ impl GroupCopy {
             let saved = save();
             // A request for room does nothing while the upkeep has the history, so it gets a second chance.
             if !matches!(saved, Err(CopyError::NoRoom(_)))
-                || !(delete_kept_blocks(&self.folder)? || self.thin_history(context)? || self.thin_history(context)?)
+                || !(self.drop_unfinished_cuts()? || self.thin_history(context)? || self.thin_history(context)?)
             {
                 return saved;
             }
         }
+    }
+
+    /// Deletes the blocks that broken streams have left. Returns false if there are none.
+    fn drop_unfinished_cuts(&self) -> Result<bool, CopyError> {
+        let has_kept = delete_kept_blocks(&self.folder)?;
+        let Some(_stream) = self.stream.try_lock() else { return Ok(has_kept) };
+        let length = fs::metadata(self.folder.join(JOURNAL)).map_or(0, |journal| journal.len());
+        let has_uncommitted = length > self.ledger.lock().unapplied.end;
+        self.drop_uncommitted().map(|()| has_kept || has_uncommitted)
     }
 
     /// Returns true if the history has given up a point.

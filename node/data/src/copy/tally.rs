@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use dunlin_gossip::hash::hash64;
 
@@ -189,7 +190,7 @@ impl Tally {
 
     /// Records that the open file has the content of the file at `path` in `root`, below the offset `intact`.
     pub(super) fn record_heir(&mut self, root: usize, path: PathBuf, intact: u64) {
-        // The changes of a root without a history are not counted, and leave no file open.
+        // A root without a history could not save the content later.
         if self.is_counting && self.heirs.len() < MAX_MOVED {
             self.heirs.insert(self.open.clone(), Inheritance { root, path, intact });
         }
@@ -303,7 +304,8 @@ pub(super) fn excuse_moves(
         heirs.remove(&donor);
         tallies[root].heirs.remove(&path);
         tallies[root].record_replaced(&path, &stagings[root])?;
-        copy.deletions.lock().moved.insert(&roots[root].name, path.clone(), MovedFile { intact, amount });
+        let file = MovedFile { intact, amount, at: Instant::now() };
+        copy.deletions.lock().moved.insert(&roots[root].name, path.clone(), file);
         donors.push((root, path));
     }
     Ok(())

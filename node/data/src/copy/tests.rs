@@ -19,6 +19,10 @@ impl GroupCopy {
         self.catch_up(&mut self.take_files()).unwrap();
     }
 
+    pub(crate) fn save_first_hourly(&self) -> Result<(), CopyError> {
+        self.save_hourly().map(drop)
+    }
+
     pub(crate) fn holds_cuts(&self) -> bool {
         self.deletions.lock().holds_cuts()
     }

@@ -203,3 +203,22 @@ fn copy_of_a_folder_on_another_disk_lies_at_the_top_of_that_disk() {
         assert_eq!(choose_staging_parent(&hosts.path("apps/shop/data"), &own), own);
     });
 }
+
+#[test]
+fn unfinished_cuts_make_room_for_a_point() {
+    // One stream leaves its blocks in the journal, and the next one moves them to their own file.
+    for limits in [&[500 << 10][..], &[500 << 10, 0]] {
+        with_small_disk("unfinished_cuts_make_room_for_a_point", |hosts| {
+            naming::write_noise(hosts, "original/table", 700 << 10);
+            make_cut(&mut hosts.connect());
+            naming::write_noise(hosts, "original/upload", 600 << 10);
+            for limit in limits {
+                assert!(!naming::run_until_break(hosts, *limit));
+            }
+            hosts.join();
+
+            hosts.group_copy.save_first_hourly().unwrap();
+            assert_eq!(hosts.group_copy.points().unwrap().len(), 1);
+        });
+    }
+}

@@ -8,7 +8,7 @@ const SIZE: u64 = 64 * BLOCK;
 const KEPT: &str = "standby/copy/kept-blocks";
 
 /// Writes a file whose blocks differ from each other and from those of other names, and do not compress.
-fn write_noise(hosts: &Hosts, name: &str, size: u64) {
+pub(super) fn write_noise(hosts: &Hosts, name: &str, size: u64) {
     let mut bytes = vec![0; size as usize];
     blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut bytes);
     fs::write(hosts.path(name), bytes).unwrap();
@@ -293,7 +293,7 @@ fn miss_in_the_last_cut_of_a_move_is_sent() {
 }
 
 /// Runs a stream that breaks after `limit` bytes. Returns true if it has made a cut before that.
-fn run_until_break(hosts: &mut Hosts, limit: u64) -> bool {
+pub(super) fn run_until_break(hosts: &mut Hosts, limit: u64) -> bool {
     hosts.connect_for(limit, Idle(Vec::new())).and_then(|mut sender| try_cut(&mut sender)).is_ok()
 }
 
@@ -336,6 +336,7 @@ fn break_upload() -> Hosts {
     drop(sender);
     write_noise(&hosts, "original/upload", 4 * SIZE);
     assert!(!run_until_break(&mut hosts, 2 * SIZE));
+    assert!(!run_until_break(&mut hosts, 0));
     hosts.join();
     assert_eq!(fs::metadata(hosts.path(KEPT)).unwrap().mode() & 0o777, 0o600);
     hosts
@@ -360,24 +361,6 @@ fn compressed_blocks_are_kept() {
     drop(sender);
     make_cut(&mut hosts.connect());
     assert!(hosts.sent() < BLOCK);
-    hosts.assert_same();
-}
-
-#[test]
-fn unfinished_cut_survives_a_crash_of_the_standby() {
-    let (mut hosts, mut sender) = start(&["original/rows"]);
-    write_noise(&hosts, "original/upload", 4 * SIZE);
-    sender.send_changes().unwrap();
-    sender.sync().unwrap();
-    let journal = fs::read(hosts.path("standby/copy/journal")).unwrap();
-    drop(sender);
-    hosts.join();
-    fs::remove_file(hosts.path(KEPT)).unwrap();
-    fs::write(hosts.path("standby/copy/journal"), journal).unwrap();
-
-    hosts.restart();
-    make_cut(&mut hosts.connect());
-    assert!(hosts.sent() < SIZE);
     hosts.assert_same();
 }
 
