@@ -308,7 +308,7 @@ impl GroupCopy {
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
         let _stream = self.stream.lock();
-        if let Err(error) = self.drop_uncommitted().and(delete_kept_blocks(&self.folder)) {
+        if let Err(error) = self.drop_uncommitted().and_then(|()| delete_kept_blocks(&self.folder)) {
             tracing::warn!(%error, "cannot delete the blocks of unfinished cuts");
         }
         if let Err(error) = self.save_before_deletion().or_else(|error| self.skip_point(error)) {

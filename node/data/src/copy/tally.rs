@@ -39,7 +39,7 @@ pub(super) struct Tally {
     removed: HashSet<u64>,
     /// The losses of the files that the coming cut truncates. A file that is being rewritten grows back before its end.
     truncated: BTreeMap<PathBuf, Amount>,
-    /// The losses of the files that the coming cut overwrites, and that are [moved](super::moved) or replaced by a move.
+    /// The losses of the [moved](super::moved) files that the coming cut overwrites, and of those that heirs replace.
     overwritten: BTreeMap<PathBuf, Amount>,
     /// What the removal of each file in the coming cut has counted as, by the digest of its path.
     losses: HashMap<u64, Amount>,
@@ -119,8 +119,8 @@ impl Tally {
         Ok(())
     }
 
-    /// Returns what a removal counts as, if it counts. `moved` has the moved files at and below `path`, which the copy's
-    /// files may still lack.
+    /// Returns what a removal counts as, if it counts. `moved` has the moved files at and below `path`, which the
+    /// copy's files may still lack.
     fn measure_removal(
         &mut self,
         path: &Path,

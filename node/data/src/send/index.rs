@@ -220,7 +220,7 @@ impl Index {
         )
     }
 
-    /// Does the work of [`Self::list`] for a caller that changes the entries.
+    /// All entries for a change, each with its folder and its name. Both are empty for the root.
     pub(super) fn list_mut(&mut self) -> impl Iterator<Item = (&Path, &OsStr, &mut Copied)> {
         let root = self.root.iter_mut().map(|copied| (Path::new(""), OsStr::new(""), copied));
         root.chain(

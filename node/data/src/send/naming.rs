@@ -1,7 +1,7 @@
 //! Names the blocks that the receiver has, instead of sending them.
 //!
-//! The receiver has the blocks of [donors](super::donors), and those that it has kept of unfinished cuts. It may fail to
-//! find one. So the sender asks for such *misses* before each cut, and sends them.
+//! The receiver has the blocks of [donors](super::donors), and those that it has kept of unfinished cuts. It may fail
+//! to find one. So the sender asks for such *misses* before each cut, and sends them.
 
 use std::ops::Range;
 use std::path::PathBuf;
