@@ -38,7 +38,8 @@ use dunlin_atomic_file::{AtomicFile, Durability, ignore_missing};
 use dunlin_gossip::invariant::Invariant::WholeState;
 use dunlin_gossip::model::{Receipt, VolumeName};
 use journal::{JournalReader, JournalWriter, Record};
-use kept::{KeptBlocks, delete_kept_blocks};
+pub use kept::Urgency;
+use kept::{KeptBlocks, Urgencies, delete_kept_blocks};
 use ledger::Ledger;
 pub use ledger::{CopiedRoot, Cut, Member};
 use parking_lot::{Mutex, MutexGuard};
@@ -129,6 +130,7 @@ pub struct GroupCopy {
     waiting: AtomicUsize,
     /// Each [`PinnedPoint`] holds a clone.
     pins: Arc<()>,
+    urgencies: Urgencies,
 }
 
 fn read_parents(path: &Path) -> io::Result<ParentsByRoot> {
@@ -187,6 +189,7 @@ impl GroupCopy {
             freeze_cause: Mutex::default(),
             waiting: AtomicUsize::new(0),
             pins: Arc::default(),
+            urgencies: Urgencies::default(),
         })
     }
 
@@ -263,9 +266,9 @@ impl GroupCopy {
         // An earlier stream ends as soon as its thread notices that.
         let _stream = self.stream.lock();
         let result = std::thread::scope(|scope| {
-            let mut kept = KeptBlocks::open(&self.folder)?;
+            let mut kept = KeptBlocks::open(&self.folder, &self.urgencies)?;
             let end = self.ledger.lock().unapplied.end;
-            kept.add_from_journal(end, Duration::MAX);
+            kept.add_from_journal(end, Duration::MAX, &self.urgencies);
             self.drop_uncommitted()?;
 
             self.release_cuts(context)?;
@@ -302,11 +305,17 @@ impl GroupCopy {
         *self.receipt.lock()
     }
 
+    /// Has streams stop keeping the blocks of unfinished cuts, so that a takeover does not wait for that.
+    pub fn urge(&self) -> Urgency {
+        self.urgencies.add()
+    }
+
     /// Waits for the stream to end, and makes the last cut ready to be installed.
     ///
     /// # Errors
     /// There is no whole cut, or it cannot be written.
     pub fn seal(&self) -> Result<Cut, CopyError> {
+        let _urgency = self.urge();
         let _stream = self.stream.lock();
         if let Err(error) = self.drop_uncommitted().and_then(|()| delete_kept_blocks(&self.folder)) {
             tracing::warn!(%error, "cannot delete the blocks of unfinished cuts");

@@ -34,7 +34,7 @@ mod wire;
 mod write_events;
 
 pub use control_group::ControlGroup;
-pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint, StreamContext};
+pub use copy::{CopiedRoot, Cut, GroupCopy, Member, PinnedPoint, StreamContext, Urgency};
 pub use error::CopyError;
 pub use file_system::{find_slow_file, is_on_network, name_file_system};
 pub use folder_handle::FolderHandle;

@@ -8,6 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_atomic_file::ignore_missing;
@@ -112,6 +113,27 @@ fn scan_journal(
     Ok(())
 }
 
+/// While this exists, its copy spends no time on keeping blocks.
+#[derive(Debug)]
+#[must_use]
+pub struct Urgency {
+    _count: Arc<()>,
+}
+
+/// Tells whether a copy has an [`Urgency`].
+#[derive(Debug, Default)]
+pub(super) struct Urgencies(Arc<()>);
+
+impl Urgencies {
+    pub(super) fn add(&self) -> Urgency {
+        Urgency { _count: Arc::clone(&self.0) }
+    }
+
+    fn exist(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
 /// The blocks that broken streams have brought since the last cut.
 #[derive(Debug)]
 pub(super) struct KeptBlocks {
@@ -121,9 +143,10 @@ pub(super) struct KeptBlocks {
 
 impl KeptBlocks {
     /// Opens the blocks of the copy in `folder`. An unreadable file is deleted, because the home still has its blocks.
-    pub(super) fn open(folder: &Path) -> Result<Self, CopyError> {
-        let blocks = match read_index(&folder.join(FILE)) {
-            Ok(blocks) => Some(blocks),
+    pub(super) fn open(folder: &Path, urgencies: &Urgencies) -> Result<Self, CopyError> {
+        let blocks = match read_index(&folder.join(FILE), urgencies) {
+            Ok(Some(blocks)) => Some(blocks),
+            Ok(None) => return Err(CopyError::Cancelled),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 tracing::warn!(?folder, %error, "cannot read the blocks of an unfinished cut");
@@ -149,14 +172,15 @@ impl KeptBlocks {
         Ok(())
     }
 
-    /// Adds the blocks that the journal has from `start` on, until the disk is full or the time `limit` is over.
-    pub(super) fn add_from_journal(&mut self, start: u64, limit: Duration) {
+    /// Adds the blocks that the journal has from `start` on, until the disk is full, the time `limit` is over or
+    /// the copy is needed urgently.
+    pub(super) fn add_from_journal(&mut self, start: u64, limit: Duration, urgencies: &Urgencies) {
         let began = Instant::now();
         let journal = self.folder.join(JOURNAL);
         let end = fs::metadata(&journal).map_or(0, |journal| journal.len());
         let mut buffer = Vec::new();
         let scanned = scan_journal(&journal, start..end, |hash, place, bytes| {
-            if began.elapsed() > limit {
+            if began.elapsed() > limit || urgencies.exist() {
                 return Err(CopyError::Cancelled);
             }
             self.add(hash, place, bytes, &mut buffer)
@@ -200,14 +224,17 @@ impl KeptBlocks {
     }
 }
 
-/// Reads the headers of the kept blocks, up to the first that a crash has broken.
-fn read_index(path: &Path) -> io::Result<BlockFile> {
+/// Reads the headers of the kept blocks, up to the first that a crash has broken. None if the copy is needed urgently.
+fn read_index(path: &Path, urgencies: &Urgencies) -> io::Result<Option<BlockFile>> {
     let file = File::options().read(true).write(true).open(path)?;
     let file_size = file.metadata()?.len();
     let mut places = BTreeMap::new();
     let mut end = 0;
     let mut header = [0; HEADER];
     while end + HEADER as u64 <= file_size {
+        if urgencies.exist() {
+            return Ok(None);
+        }
         file.read_exact_at(&mut header, end)?;
         let header = u128::from_be_bytes(header);
         let place = Place { offset: end + HEADER as u64, length: (header >> 32) as u32, size: header as u32 };
@@ -219,7 +246,7 @@ fn read_index(path: &Path) -> io::Result<BlockFile> {
         end = next;
     }
     file.set_len(end)?;
-    Ok(BlockFile { file, places, end })
+    Ok(Some(BlockFile { file, places, end }))
 }
 
 /// Deletes the kept blocks of the copy in `folder`. Returns false if it has none.

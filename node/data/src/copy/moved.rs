@@ -1,6 +1,7 @@
 //! Remembers the files that have lately got another file's content, so that the other file's removal was no deletion.
 //!
 //! Ransomware renames a file, and overwrites it next. So the loss of the moved content counts as that deletion.
+//! Other ransomware overwrites a file first. So the files that were lately overwritten are remembered too.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,8 @@ pub(super) struct MovedFiles {
     roots: BTreeMap<VolumeName, BTreeMap<PathBuf, MovedFile>>,
     /// The files that the coming cut overwrites or removes. They are put back if its stream breaks.
     taken: Vec<(VolumeName, PathBuf, MovedFile)>,
+    /// When each file has last lost content. Its rename may hide that loss, and so counts as a deletion.
+    rewritten: BTreeMap<VolumeName, BTreeMap<PathBuf, Instant>>,
     swept_at: Option<Instant>,
 }
 
@@ -63,6 +66,28 @@ impl MovedFiles {
         files.into_iter().map(|(path, file)| (path, file.amount)).collect()
     }
 
+    pub(super) fn record_rewrite(&mut self, root: &VolumeName, path: &Path) {
+        if self.knows_all_rewrites(root) {
+            self.rewritten.entry(root.clone()).or_default().insert(path.to_owned(), Instant::now());
+        }
+    }
+
+    pub(super) fn forget_rewrite(&mut self, root: &VolumeName, path: &Path) {
+        if let Some(files) = self.rewritten.get_mut(root) {
+            files.remove(path);
+        }
+    }
+
+    pub(super) fn knows_all_rewrites(&self, root: &VolumeName) -> bool {
+        self.rewritten.get(root).is_none_or(|files| files.len() < MAX_MOVED)
+    }
+
+    /// The rewritten files at and below a path.
+    pub(super) fn list_rewritten<'a>(&'a self, root: &VolumeName, path: &'a Path) -> impl Iterator<Item = &'a Path> {
+        let later = self.rewritten.get(root).into_iter().flat_map(|files| files.range(path.to_owned()..));
+        later.map(|(other, _)| other.as_path()).take_while(move |other| other.starts_with(path))
+    }
+
     pub(super) fn put_back_taken(&mut self) {
         for (root, path, file) in std::mem::take(&mut self.taken).into_iter().rev() {
             self.roots.entry(root).or_default().insert(path, file);
@@ -73,6 +98,9 @@ impl MovedFiles {
         if let Some(files) = self.roots.get_mut(root) {
             rename_below(files, from, to);
         }
+        if let Some(files) = self.rewritten.get_mut(root) {
+            rename_below(files, from, to);
+        }
     }
 
     pub(super) fn on_cut(&mut self) {
@@ -81,6 +109,9 @@ impl MovedFiles {
             self.swept_at = Some(Instant::now());
             for files in self.roots.values_mut() {
                 files.retain(|_, file| file.at.elapsed() < MEMORY);
+            }
+            for files in self.rewritten.values_mut() {
+                files.retain(|_, at| at.elapsed() < MEMORY);
             }
         }
     }

@@ -44,7 +44,7 @@ const COMMANDS_PER_CHECK: u64 = 256;
 /// The copy is synced and the journal emptied once the journal is this long or this old.
 const MAX_JOURNAL: u64 = 256 << 20;
 const MAX_JOURNAL_AGE: Duration = Duration::from_secs(60);
-/// The time for keeping the blocks that the commit of a tail drops from the journal. A takeover waits meanwhile.
+/// The time for keeping the blocks that the commit of a tail drops from the journal. A takeover ends it at once.
 const KEEPING_AFTER_GAP: Duration = Duration::from_secs(1);
 
 /// The most room that the changes in the journal take once they are applied.
@@ -163,7 +163,7 @@ impl<'a> Receiver<'a> {
         }
         let _is_sent_again = self.journal.write_buffer();
         if let Some(gap) = self.journal.find_gap() {
-            self.finder.kept.add_from_journal(gap, KEEPING_AFTER_GAP);
+            self.finder.kept.add_from_journal(gap, KEEPING_AFTER_GAP, &self.copy.urgencies);
         }
         if let Err(error) = self.commit_tail() {
             tracing::warn!(folder = ?self.copy.folder, %error, "cannot keep the writes since the last cut");

@@ -14,6 +14,7 @@ use dunlin_gossip::hash::hash64;
 use super::deletions::{Amount, FILE_WEIGHT};
 use super::moved::{MAX_MOVED, MovedFile};
 use super::{CopiedRoot, GroupCopy};
+use crate::blocks::MIN_BLOCK;
 use crate::error::CopyError;
 use crate::staging::Staging;
 use crate::tree::{Entry, Identity, rebase, remove_below, rename_below, walk};
@@ -21,6 +22,8 @@ use crate::wire::{Command, Kind};
 
 /// The most entries and blocks that are remembered.
 const MAX_WRITTEN: usize = 100_000;
+/// From this offset on, a write of a file's last block counts as an append.
+const MIN_APPEND: u64 = 7 * MIN_BLOCK;
 
 /// The file whose content an heir has below the offset `intact`.
 #[derive(Debug)]
@@ -43,6 +46,8 @@ pub(super) struct Tally {
     overwritten: BTreeMap<PathBuf, Amount>,
     /// What the removal of each file in the coming cut has counted as, by the digest of its path.
     losses: HashMap<u64, Amount>,
+    /// Digests of the files that were rewritten before the coming cut removed or truncated them. No heir excuses those.
+    inexcusable: HashSet<u64>,
     /// For each file with several names, how many the unapplied cuts remove, and the digest of the first.
     unlinked: HashMap<Identity, (u64, u64)>,
     /// The heirs in the coming cut that have not excused a loss yet.
@@ -50,6 +55,8 @@ pub(super) struct Tally {
     /// Digests of the files whose truncations are counted or excused, and may still wait in the journal.
     counted: HashSet<u64>,
     open: PathBuf,
+    /// The size of the open file in the copy. It is 0 once the loss of that content is recorded.
+    old_size: u64,
     /// True once a change has been counted.
     is_counting: bool,
     /// The old and new paths of the folders whose renames may still wait in the journal.
@@ -75,6 +82,7 @@ impl Tally {
                 copy.deletions.lock().undo_write(&root.name, self.forget_writes(path.as_ref()));
                 remove_below(&mut self.truncated, path.as_ref());
                 remove_below(&mut self.heirs, path.as_ref());
+                self.refuse_heirs(path.as_ref(), root, copy);
                 let mut moved = copy.deletions.lock().moved.take_below(&root.name, path.as_ref());
                 moved.extend(remove_below(&mut self.overwritten, path.as_ref()));
                 if let Some(amount) = self.measure_removal(path.as_ref(), moved, was_written, staging)? {
@@ -91,14 +99,13 @@ impl Tally {
             }
             Command::Open(path, _) | Command::HardLink { path, .. } => {
                 self.open = path.clone().into();
+                self.old_size = 0;
                 if let Command::Open(_, Kind::File { size }) = change {
+                    let is_truncated = self.record_size(*size, root, staging, copy)?;
                     self.record_overwrite(*size, root, copy);
-                }
-                if let Command::Open(_, Kind::File { size }) = change
-                    && self.record_size(*size, staging)?
-                    && *size == 0
-                {
-                    return Ok(());
+                    if is_truncated && *size == 0 {
+                        return Ok(());
+                    }
                 }
 
                 // A removal changes the time of its folder.
@@ -108,6 +115,9 @@ impl Tally {
                 }
             }
             Command::Write { offset, .. } | Command::WritePacked { offset, .. } => {
+                if *offset >= MIN_APPEND && offset.saturating_add(change.count_written()) >= self.old_size {
+                    self.old_size = self.old_size.min(*offset);
+                }
                 self.record_overwrite(*offset, root, copy);
                 if self.record_write(Some(*offset), change.count_written()) {
                     copy.deletions.lock().on_write(&root.name, 0, change.count_written());
@@ -178,14 +188,25 @@ impl Tally {
         amount
     }
 
-    /// Records that the open file changes or ends at this offset, which may destroy the content that it has inherited.
+    /// Records that the open file changes or ends at this offset, which may destroy its own or inherited content.
     fn record_overwrite(&mut self, offset: u64, root: &CopiedRoot, copy: &GroupCopy) {
         if self.heirs.get(&self.open).is_some_and(|inheritance| offset < inheritance.intact) {
             self.heirs.remove(&self.open);
         }
-        if let Some(amount) = copy.deletions.lock().moved.take_overwritten(&root.name, &self.open, offset) {
+        let moved = &mut copy.deletions.lock().moved;
+        let inherited = moved.take_overwritten(&root.name, &self.open, offset);
+        if inherited.is_some() || offset < self.old_size {
+            self.old_size = 0;
+            moved.record_rewrite(&root.name, &self.open);
+        }
+        if let Some(amount) = inherited {
             self.overwritten.insert(self.open.clone(), amount);
         }
+    }
+
+    /// Lets no heir excuse the loss of the rewritten files at and below a path, whose old content it lacks.
+    fn refuse_heirs(&mut self, path: &Path, root: &CopiedRoot, copy: &GroupCopy) {
+        self.inexcusable.extend(copy.deletions.lock().moved.list_rewritten(&root.name, path).map(digest));
     }
 
     /// Records that the open file has the content of the file at `path` in `root`, below the offset `intact`.
@@ -198,6 +219,9 @@ impl Tally {
 
     /// Takes back the loss of a file in the coming cut, and returns its amount.
     fn excuse_loss(&mut self, path: &Path, root: &CopiedRoot, copy: &GroupCopy) -> Option<Amount> {
+        if self.inexcusable.contains(&digest(path)) || !copy.deletions.lock().moved.knows_all_rewrites(&root.name) {
+            return None;
+        }
         if let Some(amount) = self.losses.remove(&digest(path)) {
             copy.deletions.lock().undo_removal(&root.name, amount);
             return Some(amount);
@@ -205,6 +229,7 @@ impl Tally {
         let truncated = self.truncated.remove(path);
         let amount = self.overwritten.remove(path).or(truncated)?;
         self.counted.insert(digest(path));
+        copy.deletions.lock().moved.forget_rewrite(&root.name, path);
         Some(amount.into_removal())
     }
 
@@ -223,15 +248,31 @@ impl Tally {
     }
 
     /// Returns true if a new size truncates the open file.
-    fn record_size(&mut self, size: u64, staging: &Staging) -> Result<bool, CopyError> {
-        self.truncated.remove(&self.open);
+    fn record_size(
+        &mut self,
+        size: u64,
+        root: &CopiedRoot,
+        staging: &Staging,
+        copy: &GroupCopy,
+    ) -> Result<bool, CopyError> {
+        let was_truncated = self.truncated.remove(&self.open).is_some();
         let name = digest(&self.open);
-        if self.counted.contains(&name) || self.removed.contains(&name) || self.truncated.len() == MAX_WRITTEN {
+        if self.counted.contains(&name) || self.removed.contains(&name) {
             return Ok(false);
         }
-        let loss = self.find(&self.open, staging)?.and_then(|file| Amount::of_truncation(&file, size));
-        self.truncated.extend(loss.map(|loss| (self.open.clone(), loss)));
-        Ok(loss.is_some())
+        let Some(file) = self.find(&self.open, staging)? else { return Ok(false) };
+        self.old_size = file.metadata.len();
+
+        let Some(loss) = Amount::of_truncation(&file, size) else { return Ok(false) };
+        if self.truncated.len() == MAX_WRITTEN {
+            return Ok(false);
+        }
+        let path = self.open.clone();
+        if !was_truncated {
+            self.refuse_heirs(&path, root, copy);
+        }
+        self.truncated.insert(path, loss);
+        Ok(true)
     }
 
     /// Returns false if the coming cut has written that part of the open entry already.
@@ -269,6 +310,7 @@ impl Tally {
         self.written.clear();
         self.removed = HashSet::new();
         self.losses = HashMap::new();
+        self.inexcusable = HashSet::new();
         self.heirs.clear();
     }
 

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::clones::start_writeback;
@@ -180,9 +181,11 @@ struct Update<'a, 'b> {
     round: &'a mut Round<'b>,
     root: usize,
     open: Option<Command>,
-    donor: Option<Donor>,
+    donor: Option<Arc<Donor>>,
     /// The named blocks that wait for their successors.
     run: Option<Run>,
+    /// True if a block was left to a later visit.
+    has_postponed: bool,
 }
 
 impl Update<'_, '_> {
@@ -193,14 +196,17 @@ impl Update<'_, '_> {
         self.round.send(self.root, command, payload)
     }
 
-    /// Names a block if the receiver should have it, and sends it otherwise.
-    fn send_block(&mut self, block: Block, bytes: &[u8]) -> Result<(), CopyError> {
+    /// Names a block if the receiver should have it, and sends it otherwise. A postponed block loses its hash.
+    fn send_block(&mut self, block: &mut Block, bytes: &[u8]) -> Result<(), CopyError> {
         let block_size = self.round.block_size;
-        let Some(next) = self.round.naming.name(block, bytes.len(), block_size, self.donor.as_ref()) else {
+        let Some(next) = self.round.naming.name(*block, bytes.len(), block_size, self.donor.as_deref()) else {
             let offset = u64::from(block.index) * block_size;
             return self.send(&Command::Write { offset, length: bytes.len() as u32 }, bytes);
         };
-        if !self.run.as_mut().is_some_and(|run| join_runs(run, &next)) {
+        if self.round.naming.must_postpone(&next) {
+            block.hash = Block::UNKNOWN;
+            self.has_postponed = true;
+        } else if !self.run.as_mut().is_some_and(|run| join_runs(run, &next)) {
             self.send_run()?;
             self.run = Some(next);
         }
@@ -231,13 +237,13 @@ impl Update<'_, '_> {
         let mut new = Vec::new();
         let mut end = range.end;
         file.select(range);
-        while let Some((block, bytes)) = file.next_hashed().at(label)? {
+        while let Some((mut block, bytes)) = file.next_hashed().at(label)? {
             if self.round.is_spent() {
                 end = block.index;
                 break;
             }
             if blocks.binary_search(&block).is_err() {
-                self.send_block(block, bytes)?;
+                self.send_block(&mut block, bytes)?;
             }
             new.push(block);
             self.round.progress.advance(bytes.len() as u64)?;
@@ -392,16 +398,8 @@ impl Source {
         }
 
         let attributes = Attributes::read(file).at(&label)?;
-        let clone = match round.pace.deadline() {
-            Some(deadline) if should_clone => self.cloner.clone_file(file, &label, round.cloned_bytes, deadline),
-            _ => None,
-        };
-        let content = clone.as_ref().unwrap_or(file);
-        #[cfg(test)]
-        let content =
-            if round.progress.ignores_clones.load(std::sync::atomic::Ordering::Relaxed) { file } else { content };
         let mut state = FileState {
-            reader: Blocks::open(content, round.block_size).at(&label)?,
+            reader: Blocks::open(file, round.block_size).at(&label)?,
             size,
             digest: attributes.digest(file),
             attributes,
@@ -412,13 +410,16 @@ impl Source {
         if self.wait_for_donor(round, path, &mut state, &ranges)? {
             return Ok(());
         }
-        match clone {
-            Some(_) => {
-                round.cloned_bytes += count_bytes(file);
-                self.keep_clone(round, path, state)
-            }
-            None => self.send_blocks(round, path, state, &merge(ranges), hint),
-        }
+        let clone = match round.pace.deadline() {
+            Some(deadline) if should_clone => self.cloner.clone_file(file, &label, round.cloned_bytes, deadline),
+            _ => None,
+        };
+        let Some(clone) = &clone else { return self.send_blocks(round, path, state, &merge(ranges), hint) };
+        #[cfg(test)]
+        let clone = if round.progress.ignores_clones.load(std::sync::atomic::Ordering::Relaxed) { file } else { clone };
+        state.reader = Blocks::open(clone, round.block_size).at(&label)?;
+        round.cloned_bytes += count_bytes(file);
+        self.keep_clone(round, path, state)
     }
 
     /// Returns true if a file is new at its path and may have a donor, and so has to wait until that is chosen.
@@ -519,7 +520,7 @@ impl Source {
         blocks.truncate(blocks.partition_point(|block| block.index < count));
         let donor = round.naming.donors.take_chosen(self.number, path);
         let open = Some(Command::Open(path.into(), Kind::File { size }));
-        let mut update = Update { round, root: self.number, open, donor, run: None };
+        let mut update = Update { round, root: self.number, open, donor, run: None, has_postponed: false };
         let mut is_complete = true;
         for range in ranges {
             is_complete = is_complete && update.send_range(&mut reader, &label, range, &mut blocks)?;
@@ -533,6 +534,7 @@ impl Source {
             update.send(&Command::Close(attributes), &[])?;
             copied.is_unchecked = true;
         }
+        let has_postponed = update.has_postponed;
         if let Some(last) = blocks.last_mut().filter(|last| !is_complete && last.index + 1 == count) {
             last.hash = Block::UNKNOWN;
         }
@@ -544,7 +546,7 @@ impl Source {
         copied.attributes = digest;
         copied.stamp = stamp;
         let is_unproven = self.followed.get(path).is_some_and(Followed::is_in_doubt);
-        copied.is_settled = is_settled && is_complete && !is_unproven;
+        copied.is_settled = is_settled && is_complete && !is_unproven && !has_postponed;
 
         if has_changed {
             round.naming.donors.add_file(copied);
@@ -558,6 +560,12 @@ impl Source {
             log.has_waiting |= is_ready && copied.waits != Waits::LOGGED;
         }
 
+        if has_postponed {
+            round.naming.postpone(self.number, path);
+            if let Some(followed) = self.followed.get_mut(path) {
+                followed.put_back(ranges, round.block_size);
+            }
+        }
         if !is_complete {
             // The label of a root that is a file ends with a slash.
             self.unfinished = (size > TOO_LARGE_TO_FREEZE).then(|| label.components().collect());

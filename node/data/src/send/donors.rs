@@ -5,11 +5,14 @@
 //! the indexes then serves all waiting files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use dunlin_gossip::hash::mix;
 
 use super::index::{Copied, Inode, InodeFilter};
+use super::round::Pace;
 use super::source::Source;
 use super::watcher::Hint;
 use crate::blocks::{Block, shorten_hash};
@@ -68,8 +71,8 @@ pub(super) struct Donor {
 }
 
 impl Donor {
-    fn new(root: usize, path: PathBuf, copied: &Copied) -> Self {
-        Self { root, path, blocks: copied.content.slice(0, usize::MAX) }
+    fn new(root: usize, path: PathBuf, copied: &Copied) -> Arc<Self> {
+        Arc::new(Self { root, path, blocks: copied.content.slice(0, usize::MAX) })
     }
 
     /// If a file with these blocks has the donor's content, returns the offset below which that lies. The last block
@@ -89,14 +92,14 @@ pub(super) struct Donors {
     /// The keys of all files of the copy. None while donors are not sought.
     filter: Option<InodeFilter>,
     /// The files that this cut has removed or replaced. Each is the donor of one file at most.
-    departed: Vec<Option<Donor>>,
+    departed: Vec<Option<Arc<Donor>>>,
     /// The keys of the departed files, each with its file's position.
     departed_keys: BTreeSet<(Key, usize)>,
     /// The result of the search for each file that has waited, until that file is sent.
-    chosen: BTreeMap<(usize, PathBuf), Option<Donor>>,
+    chosen: BTreeMap<(usize, PathBuf), Option<Arc<Donor>>>,
 }
 
-fn list_files(sources: &[Source]) -> impl Iterator<Item = (usize, &Path, &std::ffi::OsStr, &Copied)> {
+fn list_files(sources: &[Source]) -> impl Iterator<Item = (usize, &Path, &OsStr, &Copied)> {
     let entries = sources.iter().flat_map(|it| it.index.list().map(|(path, name, file)| (it.number, path, name, file)));
     entries.filter(|(.., copied)| copied.shape == Shape::File && copied.attributes != 0)
 }
@@ -142,12 +145,12 @@ impl Donors {
         !self.chosen.is_empty() && self.chosen.contains_key(&(root, path.to_owned()))
     }
 
-    pub(super) fn take_chosen(&mut self, root: usize, path: &Path) -> Option<Donor> {
+    pub(super) fn take_chosen(&mut self, root: usize, path: &Path) -> Option<Arc<Donor>> {
         if self.chosen.is_empty() { None } else { self.chosen.remove(&(root, path.to_owned()))? }
     }
 
     /// Keeps the donor of a file that a round has not finished.
-    pub(super) fn put_back(&mut self, root: usize, path: &Path, donor: Donor) {
+    pub(super) fn put_back(&mut self, root: usize, path: &Path, donor: Arc<Donor>) {
         self.chosen.insert((root, path.to_owned()), Some(donor));
     }
 
@@ -156,8 +159,9 @@ impl Donors {
         *self = Self { filter: self.filter.take(), ..Self::default() };
     }
 
-    /// Chooses the donors of the waiting files and hints those files again, once no other work is left.
-    pub(super) fn choose(&mut self, sources: &mut [Source]) {
+    /// Chooses the donors of the waiting files and hints those files again, once no other work is left. A hold has
+    /// no time for a walk of the indexes, so it gets only departed donors.
+    pub(super) fn choose(&mut self, sources: &mut [Source], pace: Pace) {
         if sources.iter().any(Source::has_hints) {
             return;
         }
@@ -175,19 +179,14 @@ impl Donors {
         }
 
         let wanted = waiting.iter().filter(|(.., keys)| keys.is_large).flat_map(|(.., keys)| keys.list());
-        let present = search(sources, &wanted.collect());
+        let present = if pace == Pace::Free { search(list_files(sources), &wanted.collect()) } else { BTreeMap::new() };
         for (root, path, keys) in waiting {
-            let donor = keys.list().find_map(|key| {
-                self.take_departed(key).or_else(|| {
-                    let (root, path) = present.get(&key)?;
-                    Some(Donor::new(*root, path.clone(), sources[*root].index.get(path)?))
-                })
-            });
+            let donor = keys.list().find_map(|key| self.take_departed(key).or_else(|| present.get(&key).cloned()));
             self.chosen.insert((root, path), donor);
         }
     }
 
-    fn take_departed(&mut self, key: Key) -> Option<Donor> {
+    fn take_departed(&mut self, key: Key) -> Option<Arc<Donor>> {
         loop {
             let found = *self.departed_keys.range((key, 0)..=(key, usize::MAX)).next()?;
             self.departed_keys.remove(&found);
@@ -198,16 +197,39 @@ impl Donors {
     }
 }
 
-/// Finds a file for each of these keys that one has.
-fn search(sources: &[Source], wanted: &BTreeSet<Key>) -> BTreeMap<Key, (usize, PathBuf)> {
+/// Finds a file for each of these keys that one has. All users of a file share one list of its blocks.
+fn search<'a>(
+    files: impl Iterator<Item = (usize, &'a Path, &'a OsStr, &'a Copied)>,
+    wanted: &BTreeSet<Key>,
+) -> BTreeMap<Key, Arc<Donor>> {
     let mut found = BTreeMap::new();
     if wanted.is_empty() {
         return found;
     }
-    for (root, folder, name, copied) in list_files(sources) {
+    for (root, folder, name, copied) in files {
+        let mut donor = None;
         for key in Keys::of(copied).list_filtered().filter(|key| wanted.contains(key)) {
-            found.entry(key).or_insert_with(|| (root, folder.iter().chain(Path::new(name)).collect()));
+            found.entry(key).or_insert_with(|| {
+                let path = folder.iter().chain(Path::new(name)).collect();
+                Arc::clone(donor.get_or_insert_with(|| Donor::new(root, path, copied)))
+            });
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::index::Content;
+    use super::*;
+
+    #[test]
+    fn matches_of_one_donor_share_its_blocks() {
+        let content = Content::of((0..8).map(|index| Block { index, hash: [1; 12] }).collect());
+        let copied = Copied { content, inode: 7, ..Copied::new(Shape::File, 1) };
+        let wanted = Keys::of(&copied).list().collect();
+        let found = search([(0, Path::new(""), OsStr::new("a"), &copied)].into_iter(), &wanted);
+        let lists: Vec<_> = found.values().map(|donor| donor.blocks.as_ptr()).collect();
+        assert_eq!(lists, [lists[0]; 3]);
+    }
 }

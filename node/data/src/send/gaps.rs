@@ -214,7 +214,7 @@ impl Sender {
                 }
                 source.follow_hints(&mut round, root)?;
             }
-            round.naming.donors.choose(sources);
+            round.naming.donors.choose(sources, round.pace);
             #[cfg(test)]
             if self.omission == Some(Omission::SecondLook) && !self.sources.iter().any(Source::has_work) {
                 return Ok(Search::Found);

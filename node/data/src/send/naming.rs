@@ -4,7 +4,7 @@
 //! to find one. So the sender asks for such *misses* before each cut, and sends them.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Sender;
 use super::donors::{Donor, Donors};
@@ -28,6 +28,9 @@ pub(super) struct Naming {
     pub(super) is_unconfirmed: bool,
     /// The sorted short hashes of the receiver's kept blocks.
     kept: Vec<u64>,
+    /// The files whose kept blocks wait for the end of the stream's first round. The receiver needs long to write
+    /// those, and a link that breaks meanwhile would bring no new block. None after that round.
+    postponed: Option<Vec<(usize, PathBuf)>>,
     pub(super) donors: Donors,
 }
 
@@ -52,6 +55,27 @@ impl Naming {
             last_length: length as u32,
             hashes: vec![block.hash],
         })
+    }
+
+    /// True if this run has to wait until all new blocks are sent.
+    pub(super) const fn must_postpone(&self, run: &Run) -> bool {
+        self.postponed.is_some() && run.donor.is_none()
+    }
+
+    pub(super) fn postpone(&mut self, root: usize, path: &Path) {
+        if let Some(postponed) = &mut self.postponed {
+            postponed.push((root, path.to_owned()));
+        }
+    }
+
+    /// Hints the files whose kept blocks have waited, once no other work is left.
+    pub(super) fn recall_postponed(&mut self, sources: &mut [Source]) {
+        if sources.iter().any(Source::has_work) {
+            return;
+        }
+        for (root, path) in self.postponed.take().unwrap_or_default() {
+            sources[root].add_hint(path, Hint::Written);
+        }
     }
 
     pub(super) fn on_commit(&mut self) {
@@ -103,6 +127,7 @@ impl Sender {
             }
         }
         self.naming.kept.sort_unstable();
+        self.naming.postponed = Some(Vec::new());
         Ok(())
     }
 

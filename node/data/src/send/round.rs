@@ -182,13 +182,14 @@ impl Round<'_> {
         loop {
             distribute(events, sources);
             while !self.is_spent() && sources.iter().any(Source::has_work) {
-                self.naming.donors.choose(sources);
+                self.naming.donors.choose(sources, self.pace);
                 for (source, root) in sources.iter_mut().zip(&roots) {
                     while !self.is_spent() && source.has_hints() {
                         source.follow_hints(self, root)?;
                         source.remove_vanished(self, root)?;
                     }
                 }
+                self.naming.recall_postponed(sources);
             }
             if sources.iter().any(Source::has_work) {
                 return Ok(false);

@@ -97,10 +97,12 @@ fn logs_that_rotate_without_a_stream_are_named() {
 
 #[test]
 fn rotated_files_with_equal_first_blocks_are_told_apart_by_their_inodes() {
-    let (hosts, mut sender) = start(&LOGS);
+    let mut hosts = Hosts::new();
     for name in LOGS {
+        write_noise(&hosts, name, SIZE);
         File::options().write(true).open(hosts.path(name)).unwrap().write_all(&[1; BLOCK as usize]).unwrap();
     }
+    let mut sender = hosts.connect();
     make_cut(&mut sender);
     rotate_logs(&hosts, 3);
     assert_cheap_move(&hosts, &mut sender, 3);
@@ -197,6 +199,52 @@ fn rename_with_an_overwrite_in_one_cut_leaves_a_point() {
     overwrite(&hosts, "original/a.locked", 5 * BLOCK);
     make_cut(&mut sender);
     assert_eq!(restore_points(&mut hosts, sender), [whole]);
+}
+
+#[test]
+fn overwrite_or_truncation_before_a_rename_in_one_cut_leaves_a_point() {
+    for (truncates, leaves_stub) in [(false, false), (false, true), (true, false)] {
+        let (mut hosts, mut sender) = start(&["original/a"]);
+        let whole = hosts.describe_copy();
+        if truncates {
+            File::create(hosts.path("original/a")).unwrap();
+        } else {
+            overwrite(&hosts, "original/a", 5 * BLOCK);
+        }
+        sender.send_changes().unwrap();
+        rename(&hosts, "original/a", "original/a.locked");
+        if leaves_stub {
+            File::create(hosts.path("original/a")).unwrap();
+        }
+        make_cut(&mut sender);
+        assert_eq!(restore_points(&mut hosts, sender), [whole]);
+    }
+}
+
+#[test]
+fn rename_of_a_file_that_an_earlier_stream_has_overwritten_leaves_a_point() {
+    let (mut hosts, mut sender) = start(&["original/a"]);
+    overwrite(&hosts, "original/a", 5 * BLOCK);
+    make_cut(&mut sender);
+    let overwritten = hosts.describe_copy();
+    drop(sender);
+
+    let mut sender = hosts.connect();
+    make_cut(&mut sender);
+    rename(&hosts, "original/a", "original/a.locked");
+    make_cut(&mut sender);
+    assert_eq!(restore_points(&mut hosts, sender), [overwritten]);
+}
+
+#[test]
+fn log_that_has_grown_before_its_rename_is_no_deletion() {
+    let (hosts, mut sender) = start(&["original/log"]);
+    for offset in [SIZE, SIZE + 100] {
+        overwrite(&hosts, "original/log", offset);
+        make_cut(&mut sender);
+    }
+    rename(&hosts, "original/log", "original/log.1");
+    assert_cheap_move(&hosts, &mut sender, 1);
 }
 
 #[test]
@@ -340,6 +388,33 @@ fn break_upload() -> Hosts {
     hosts.join();
     assert_eq!(fs::metadata(hosts.path(KEPT)).unwrap().mode() & 0o777, 0o600);
     hosts
+}
+
+#[test]
+fn new_blocks_of_all_files_precede_the_names_of_kept_blocks() {
+    let mut hosts = break_upload();
+    write_noise(&hosts, "original/video", 2 * SIZE);
+    assert!(!run_until_break(&mut hosts, 3 * SIZE));
+    hosts.join();
+    assert!(fs::metadata(hosts.path("standby/copy/journal")).unwrap().len() < 3 * SIZE + BLOCK);
+
+    make_cut(&mut hosts.connect());
+    assert!(hosts.sent() < SIZE + 8 * BLOCK);
+    hosts.assert_same();
+}
+
+#[test]
+fn stream_keeps_no_blocks_while_a_takeover_waits() {
+    let (mut hosts, sender) = start(&["original/rows"]);
+    drop(sender);
+    write_noise(&hosts, "original/upload", 4 * SIZE);
+    assert!(!run_until_break(&mut hosts, 2 * SIZE));
+    hosts.join();
+
+    let _urgency = hosts.group_copy.urge();
+    assert!(!run_until_break(&mut hosts, 0));
+    hosts.join();
+    assert!(!hosts.path(KEPT).exists());
 }
 
 #[test]

@@ -93,6 +93,24 @@ fn blocks_after_the_last_gap_are_named_by_the_next_stream() {
 }
 
 #[test]
+fn tail_that_serves_a_takeover_keeps_no_later_blocks() {
+    with_tail("tail_that_serves_a_takeover_keeps_no_later_blocks", |hosts, mut sender| {
+        fs::write(hosts.path("original/row"), "acknowledged").unwrap();
+        make_gap(&mut sender)?;
+        let at_gap = describe(&hosts.path("original"));
+        naming::write_noise(hosts, "original/upload", 100 * BLOCK);
+        sender.send_changes().unwrap();
+
+        let _urgency = hosts.group_copy.urge();
+        drop(sender);
+        hosts.join();
+        assert!(!hosts.path("standby/copy/kept-blocks").exists());
+        assert_eq!(hosts.describe_copy(), at_gap);
+        Some(())
+    });
+}
+
+#[test]
 fn new_mapped_file_stops_the_tail_until_it_is_unmapped() {
     with_tail("new_mapped_file_stops_the_tail_until_it_is_unmapped", |hosts, mut sender| {
         let mapped = MappedFile::new(&write_blocks(&hosts.path("original/new"), 1));

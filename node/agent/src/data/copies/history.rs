@@ -254,7 +254,7 @@ impl Copier {
         roots: Vec<CopiedRoot>,
     ) -> Result<(Cut, Turn), MoveFailure> {
         let slot = self.slot(group).await?;
-        let turn = slot.take_turn().await;
+        let turn = slot.take_turn_urgently().await;
         let holder = if let PointSource::History(point) = &source { point.node } else { self.me };
         let peer = self.ask(move |agent| agent.peer(holder)).await?;
         let volumes: Vec<VolumeName> = roots.iter().map(|root| root.name.clone()).collect();

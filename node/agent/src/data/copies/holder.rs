@@ -46,7 +46,7 @@ impl Copier {
             let Some(turn) = slot.try_turn() else { return Ok(Reached::default()) };
             Some(turn)
         } else {
-            Some(slot.take_turn().await)
+            Some(slot.take_turn_urgently().await)
         };
         Work { copier: self, group, slot, turn, reached: Reached::default() }.pursue(goal).await
     }

@@ -59,6 +59,12 @@ impl Slot {
         }
     }
 
+    /// Takes the turn for other work than a further stream, which alone could use the blocks of an unfinished cut.
+    pub(super) async fn take_turn_urgently(&self) -> Turn {
+        let _urgency = self.copy.urge();
+        self.take_turn().await
+    }
+
     /// Works with the copy on a thread of its own.
     pub(super) async fn run<T: Send + 'static>(
         &self,
