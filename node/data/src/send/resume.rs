@@ -254,6 +254,8 @@ impl ResumeLog {
             | Command::Write { .. }
             | Command::WritePacked { .. }
             | Command::Punch { .. }
+            | Command::Reuse(_)
+            | Command::Inherit { .. }
             | Command::Remove(_) => false,
             Command::Close(attributes) => !self.is_since_update(attributes.modified),
             _ => true,
