@@ -12,7 +12,6 @@ use dunlin_gossip::time::Duration;
 use dunlin_placement::ports::fixed_ports;
 use dunlin_placement::{self as placement, Room};
 
-use crate::data::failover::conditions::is_in_force;
 use crate::view::{View, held};
 
 /// How long after the loss of a home its standby keeps the room. That covers the lease and the half minute that a home
@@ -30,7 +29,7 @@ impl Takeovers {
             || view.nodes().iter().any(|(node, it)| !it.allocations.is_empty() && is_recently_lost(*node));
         let mut takeovers = Vec::new();
         for (_, record) in view.successions().of_node(view.me()) {
-            let data = if is_recently_lost(record.home) && is_in_force(view, record) {
+            let data = if is_recently_lost(record.home) && view.allows_takeover(record) {
                 &record.members
             } else if record.home == view.me() && !record.replaced.is_empty() && has_lost_claims() {
                 // The promotion is decided, but the services may not be claimed yet.

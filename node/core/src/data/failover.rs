@@ -504,7 +504,7 @@ impl Failover {
         // A record that is not in force lets no node take over, so its removal needs no lease.
         for (id, record) in own {
             let is_used = view.data_groups().contains_key(id) || self.duties.contains_key(id);
-            let is_needed = conditions::is_in_force(view, record) || takeover::bars_old_home(situation.cluster, record);
+            let is_needed = view.allows_takeover(record) || takeover::bars_old_home(situation.cluster, record);
             if !is_used && !is_needed {
                 effects.batch.push((RecordId::succession(*id), None));
             }

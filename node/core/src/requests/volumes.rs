@@ -12,7 +12,7 @@ use dunlin_gossip::time::Wall;
 
 use crate::allocation::ending::is_lease_stop;
 use crate::contract::{Rejection, Reply, VolumeRejection};
-use crate::data::failover::conditions::{find_successor, is_in_force, overlaps};
+use crate::data::failover::conditions::{find_successor, overlaps};
 use crate::data::homes::implicit::set_superseded;
 use crate::data::homes::{batch_of, home_of, home_stamp};
 use crate::data::moves::handover::{Handover, Start};
@@ -69,7 +69,7 @@ fn slot_owning(home: &Home) -> Option<&ReplicaKey> {
 /// Refuses while a replica runs with a volume. Waiting replicas do not count, nor paused ones if the data `stays`.
 fn check_idle(view: &View, volume: &VolumeName, home: &Home, stays: bool) -> Result<(), Rejection> {
     let names = [volume.clone()];
-    let mut armed = view.successions().values().filter(|record| is_in_force(view, record));
+    let mut armed = view.successions().values().filter(|record| view.allows_takeover(record));
     let needs_lease =
         armed.any(|record| overlaps(&record.members, &names)) || find_successor(view, home.node, &names).is_some();
     let runs = |service: &&ServiceKey| {
@@ -188,7 +188,7 @@ pub(crate) fn warn_of_loss(view: &View, node: NodeId) -> Option<String> {
 /// The warning about the writes that only a node has, which is being removed. No problem names them afterwards.
 pub(crate) fn warn_of_set_aside(view: &View, node: NodeId) -> Option<String> {
     let set_aside = view.copies.old_data.values().filter(|old| old.node == node && old.fate == Fate::SetAside);
-    let armed = view.successions().values().filter(|record| record.home == node && is_in_force(view, record));
+    let armed = view.successions().values().filter(|record| record.home == node && view.allows_takeover(record));
     let data = set_aside.map(|old| &old.members).chain(armed.map(|record| &record.members));
     let names: Vec<String> = data.flatten().map(|(name, _)| name.to_string()).collect();
     (!names.is_empty()).then(|| format!("only its disk may have the last writes to {}; keep that", listed(names)))

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::collect::CollectOrdered;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    BackupTarget, Concern, CopyState, DataGroup, Fate, GroupId, MovedData, OldData, OldDataId, Protection,
+    Arming, BackupTarget, Concern, CopyState, DataGroup, Fate, GroupId, MovedData, OldData, OldDataId, Protection,
     ProtectionLevel, ServiceKey, ServiceSpec, Succession, VolumeName,
 };
 use dunlin_gossip::state::State;
@@ -69,6 +69,12 @@ impl View {
     #[must_use]
     pub const fn successions(&self) -> &Table<GroupId, Succession> {
         &self.copies.successions
+    }
+
+    /// True if a record lets a node take over, or may still do so, and its home has some of the data.
+    pub(crate) fn allows_takeover(&self, record: &Succession) -> bool {
+        let is_at_home = |name| self.volumes().get(name).is_some_and(|home| home.node == record.home);
+        record.state != Arming::Off && record.members.keys().any(is_at_home)
     }
 
     /// The targets of backups, by name.

@@ -125,7 +125,7 @@ pub(crate) fn has_majority_without(view: &View, voters: &[NodeId], is_gone: impl
 /// True if a group may be armed and this node reaches no majority. Others may then be using the group's data, whatever
 /// this node's records say. Only the home knows that it has not armed the group.
 pub(crate) fn is_outvoted(view: &View, voters: &[NodeId], id: GroupId, group: &DataGroup) -> bool {
-    let may_be_armed = view.successions().get(&id).is_some_and(|record| is_in_force(view, record))
+    let may_be_armed = view.successions().get(&id).is_some_and(|record| view.allows_takeover(record))
         || (view.wants_failover(group) && group.home != view.me());
     may_be_armed && voters.len() >= MIN_VOTERS && !has_majority_without(view, voters, |_| false)
 }
@@ -230,16 +230,10 @@ fn is_overruled(view: &View, record: &Succession) -> bool {
     record.members.iter().map(|(name, since)| (name, *since)).any(is_renewed)
 }
 
-/// True if a record lets a node take over, or may still do so, and its home has some of the data.
-pub(crate) fn is_in_force(view: &View, record: &Succession) -> bool {
-    let is_at_home = |name| view.volumes().get(name).is_some_and(|home| home.node == record.home);
-    record.state != Arming::Off && record.members.keys().any(is_at_home)
-}
-
 /// True if this node may use a record's data only under the lease. Without a majority, an operator can overrule that.
 pub(super) fn binds(view: &View, voters: &[NodeId], record: &Succession) -> bool {
     record.home == view.me()
-        && is_in_force(view, record)
+        && view.allows_takeover(record)
         && (!is_overruled(view, record) || has_majority_without(view, voters, |_| false))
 }
 
@@ -262,7 +256,7 @@ pub(crate) fn find_successor(view: &View, home: NodeId, names: &[VolumeName]) ->
         if let Arming::Taken(standby) = record.state
             && record.home == home
             && overlaps(&record.members, names)
-            && is_in_force(view, record)
+            && view.allows_takeover(record)
             && !is_overruled(view, record)
         {
             return Some(standby);

@@ -12,7 +12,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Arming, CopyState, GroupId, MoveOrder, MoveState, MovedData, VolumeName};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
-use super::conditions::{is_being_restored, is_in_force, overlaps};
+use super::conditions::{is_being_restored, overlaps};
 use super::guards::list_users;
 use super::notices::LeavingPeers;
 use super::{FailoverEffects, Fence, Situation};
@@ -74,7 +74,7 @@ impl Departure {
             if let Arming::Armed(standby) = record.state
                 && is_shutdown
                 && record.home == view.me()
-                && is_in_force(view, record)
+                && view.allows_takeover(record)
             {
                 let members = record.members.clone();
                 groups

@@ -9,7 +9,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::GroupId;
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::conditions::{has_majority_without, is_in_force};
+use super::conditions::has_majority_without;
 use super::departure::Departure;
 use super::{FailoverEffects, Situation};
 use crate::lease::message::Message;
@@ -31,7 +31,7 @@ const NOTICE_LIFE: Duration = Duration::from_secs(15);
 pub(crate) fn list_dependent_homes(situation: Situation<'_>) -> BTreeSet<NodeId> {
     let view = situation.cluster.view;
     let is_voter = situation.voters.contains(&view.me());
-    let armed = view.successions().values().filter(|record| is_in_force(view, record));
+    let armed = view.successions().values().filter(|record| view.allows_takeover(record));
     let homes = armed.filter(|record| is_voter || record.standby() == Some(view.me())).map(|record| record.home);
     homes.filter(|home| *home != view.me() && view.is_up(*home)).collect()
 }

@@ -19,7 +19,7 @@ use dunlin_gossip::model::{Arming, Home, MoveState, Succession, Workload};
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
 
-use super::conditions::{MAX_TAKEOVERS, Unarmed, check_takeover, is_in_force};
+use super::conditions::{MAX_TAKEOVERS, Unarmed, check_takeover};
 use super::visitors::lacks_live_entry;
 use super::{Situation, Tick, invariants};
 use crate::contract::{CopyAtRest, CopyCommand, DesiredEvent, Promotion};
@@ -300,7 +300,7 @@ fn is_takeover_wanted(cluster: Snapshot<'_>, record: &Succession, is_shutdown: b
     let is_alive = cluster.gossip.member_state(record.home) == Some(MemberState::Alive);
     let is_well = is_alive && cluster.view.faults_of(record.home).next().is_none();
     let has_begun = record.state != Arming::Armed(cluster.me);
-    !is_well && (has_begun || !is_shutdown) && is_in_force(cluster.view, record)
+    !is_well && (has_begun || !is_shutdown) && cluster.view.allows_takeover(record)
 }
 
 /// The workloads that a takeover would start.

@@ -20,7 +20,6 @@ use super::readiness::Preparations;
 use super::scope::{Scope, ask_for_consent, can_keep_copies, list_named};
 use super::shorten;
 use crate::contract::{CopyCommand, FeedOutcome, Preparation, Readiness, Transfer};
-use crate::data::failover::conditions::is_in_force;
 use crate::data::moves::Mover;
 use crate::data::moves::obstacle::find_obstacle;
 use crate::snapshot::Snapshot;
@@ -411,7 +410,7 @@ impl Feed {
                 && !live_headers(view).any(|(node, _)| view.awaits_release(node, members.keys()))
         };
         // A standby that seems down may have taken over, and a backup of the data here would then be out of date.
-        let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| is_in_force(view, record));
+        let may_be_replaced = view.successions().get(&tick.plan.id).is_some_and(|record| view.allows_takeover(record));
         let kept =
             current.filter(|node| !is_overdue || self.can_reach(view, *node) || may_be_replaced || !backs_up_alone());
         let keeps_own_copy = recorded == Some(me) && backs_up_alone();
