@@ -1,6 +1,7 @@
 //! Sends the blocks of a regular file that differ from its copy. It reads the whole file, unless write events name the
 //! ranges that were written. The last round only clones a large file, if its file system can do that.
 
+use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -385,18 +386,7 @@ impl Source {
             recent.add([inode]);
         }
 
-        let mut is_settled = self.file_system.has_reliable_stamps() && round.is_settled(file);
-        if is_settled && round.open_files.mapped_read_only.contains(&inode) {
-            // After `mprotect`, only a write to a clean page changes the stamp.
-            is_settled = start_writeback(file).at(&label)?;
-        }
-
-        if has_page_events {
-            is_settled &= !self.followed.get(path).is_some_and(Followed::has_unread);
-        } else if round.guards.contains(inode) {
-            is_settled &= round.guards.guard_by_stamp(file, round.pace).at(&label)?;
-        }
-
+        let is_settled = self.settle_stamp(round, path, file, has_page_events).at(&label)?;
         let attributes = Attributes::read(file).at(&label)?;
         let mut state = FileState {
             reader: Blocks::open(file, round.block_size).at(&label)?,
@@ -420,6 +410,29 @@ impl Source {
         state.reader = Blocks::open(clone, round.block_size).at(&label)?;
         round.cloned_bytes += count_bytes(file);
         self.keep_clone(round, path, state)
+    }
+
+    /// Guards a mapped file, and returns true if each later write to the file changes its stamp or sends an event.
+    fn settle_stamp(
+        &self,
+        round: &mut Round<'_>,
+        path: &Path,
+        file: &Entry,
+        has_page_events: bool,
+    ) -> io::Result<bool> {
+        let inode = inode_of(file.identity());
+        let mut is_settled = self.file_system.has_reliable_stamps() && round.is_settled(file);
+        if is_settled && round.open_files.mapped_read_only.contains(&inode) {
+            // After `mprotect`, only a write to a clean page changes the stamp.
+            is_settled = start_writeback(file)?;
+        }
+
+        if has_page_events {
+            is_settled &= !self.followed.get(path).is_some_and(Followed::has_unread);
+        } else if round.guards.contains(inode) {
+            is_settled &= round.guards.guard_by_stamp(file, round.pace)?;
+        }
+        Ok(is_settled)
     }
 
     /// Returns true if a file is new at its path and may have a donor, and so has to wait until that is chosen.
