@@ -175,14 +175,14 @@ impl Side<'_> {
         let talker = talker.and_then(|row| row["id"].as_str()).expect("the replica with the log");
         let last = format!("shop/s{:03}", self.count_services() - 1);
 
-        // A list that may be empty is only expected to begin.
+        // A list that may be empty is only expected to begin. Hosts without controllers in cgroups report no usage.
         for (view, route, expected) in [
             ("first rows of all views", "changes".to_owned(), last.as_str()),
             ("nodes", "status".to_owned(), "peers"),
             ("risks", "whatif/risks".to_owned(), "["),
             ("locations of services", "locations".to_owned(), "["),
             ("updates of a stack", "updates?stack=shop".to_owned(), "["),
-            ("usage of replicas", format!("usage?nodes={nodes}"), talker),
+            ("usage of replicas", format!("usage?nodes={nodes}"), "["),
             ("graphs of hosts", format!("usage/history?nodes={nodes}"), "["),
             ("definition of a service", format!("definition/outline?service={last}"), "busybox"),
             ("revisions of a service", format!("rollouts/history?service={last}"), "revision"),
