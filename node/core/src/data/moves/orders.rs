@@ -75,8 +75,8 @@ pub(crate) fn order(
     let to = preferred.map_or_else(|| choose_target(view, &set, from, to), Ok).map_err(|why| refuse(&why))?;
     if view.awaits_release(to, set.members.keys()) {
         let why = format!(
-            "{0} has not saved its old data yet, so try again once the services are ready; \
-             `dunlin volume home {volume} {0}` returns to that data, without the later writes",
+            "{0} has not saved its old data yet. It reads all of that once the services are ready, so try again \
+             later; `dunlin volume home {volume} {0}` returns to that data, without the later writes",
             node_name(view, to)
         );
         return Err(refuse(&why).into());
