@@ -35,7 +35,9 @@ pub(crate) fn check_frame(world: &mut World, from: HostNo, to: HostNo) {
 /// True if a host's agent understands a register only in part, so that an edit would lose fields.
 pub(crate) fn would_drop(world: &World, no: HostNo, register: &RecordId) -> bool {
     let Some(host) = world.hosts.get(no as usize) else { return false };
-    let siblings = host.node.get().map_or(&[][..], |node| node_view::siblings(node, register));
+    // An edit builds on the node's last write, even if that is not on its disk yet.
+    let Some(node) = host.node.get() else { return false };
+    let siblings = node.gossip().state().upcoming(register);
     siblings.iter().any(|record| host.wire.coverage(record) == Coverage::Part)
 }
 

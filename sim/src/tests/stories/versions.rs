@@ -18,6 +18,20 @@ stories! {
             .settle("60s", [1, 2, 3])
     }
 
+    /// The deploy replaces a record with unknown fields. The scaling edits that deploy before it is on the disk.
+    scaling_just_after_an_own_deploy_drops_no_fields {
+        Story::cluster(2)
+            .seed(1)
+            .capacity(4000, 8192)
+            .service("{name: web, replicas: 1, rollout: {parallelism: 3, delay: 500ms, on-failure: rollback}}")
+            .at("200ms").restart_as(WireVersion::NEXT, [0])
+            .at("300ms").deploy([0])
+            .at("400ms").deploy([1])
+            .at("400ms").scale("web", 2, [1])
+            .at("500ms")
+            .settle("127680ms", [0])
+    }
+
     /// An agent is upgraded and then downgraded. Peers must ignore the version that its earlier boot declared.
     downgraded_node_gets_frames_of_its_current_version fails_with OldBootSpokenTo {
         Story::cluster(3)
