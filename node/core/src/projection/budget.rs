@@ -13,7 +13,7 @@ use crate::view::{Footprint, InForce, View};
 const MAX_TRIES: u64 = 1_000_000;
 /// The most tries for replicas that wait anyway, and only compete for room. A guess.
 const MAX_TRIES_OF_RIVALS: u64 = 100_000;
-/// What a replica costs on any number of nodes, in tries. A guess.
+/// The fixed cost of a replica in tries, whatever the number of nodes. A guess.
 const TRIES_PER_REPLICA: u64 = 32;
 
 /// True if these replicas take at most `limit` tries. It reads no more of them than it needs.

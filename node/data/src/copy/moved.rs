@@ -23,7 +23,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 pub(super) struct MovedFile {
     /// The moved content lies below this offset. A log that is still open grows beyond it.
     pub(super) intact: u64,
-    /// What the removal would have counted as.
+    /// The amount that the removal would have added to a mass deletion.
     pub(super) amount: Amount,
     pub(super) at: Instant,
 }

@@ -44,7 +44,7 @@ pub(super) struct Tally {
     truncated: BTreeMap<PathBuf, Amount>,
     /// The losses of the [moved](super::moved) files that the coming cut overwrites, and of those that heirs replace.
     overwritten: BTreeMap<PathBuf, Amount>,
-    /// What the removal of each file in the coming cut has counted as, by the digest of its path.
+    /// The amount that each removed file of the coming cut has added to the deletions, by the digest of its path.
     losses: HashMap<u64, Amount>,
     /// Digests of the files that were rewritten before the coming cut removed or truncated them. No heir excuses those.
     inexcusable: HashSet<u64>,

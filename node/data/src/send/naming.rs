@@ -15,7 +15,7 @@ use crate::blocks::{Block, shorten_hash};
 use crate::error::CopyError;
 use crate::wire::{Command, MAX_RUN, Reply, Run};
 
-/// What the sender knows of the blocks that it can name.
+/// The sender's knowledge of the blocks that it can name.
 #[derive(Debug, Default)]
 pub(super) struct Naming {
     /// True if the receiver knows [`Command::Reuse`].

@@ -57,7 +57,8 @@ fn gap_that_lacks_a_named_block_is_not_kept() {
     with_tail("gap_that_lacks_a_named_block_is_not_kept", |hosts, mut sender| {
         let at_cut = describe(&hosts.path("original"));
         let copy = File::options().write(true).open(hosts.copy().join("table")).unwrap();
-        let (block, modified) = (fs::read(hosts.path("original/table")).unwrap(), copy.metadata().unwrap().modified());
+        let block = fs::read(hosts.path("original/table")).unwrap();
+        let modified = copy.metadata().unwrap().modified();
         copy.write_all_at(b"damage", 0).unwrap();
         fs::rename(hosts.path("original/table"), hosts.path("original/renamed")).unwrap();
         while sender.has_tail() && hosts.progress.named_runs.load(Ordering::Relaxed) == 0 {

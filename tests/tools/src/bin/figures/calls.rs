@@ -28,7 +28,7 @@ pub(crate) const SIZES: [usize; 2] = [1, 10];
 /// The longest wait for the outcome of a call.
 const LONG: Duration = Duration::from_secs(900);
 
-/// What one pass over the rows works with.
+/// The settings of one pass over the rows.
 #[derive(Clone, Copy)]
 struct Pass {
     /// One of [`SIZES`].

@@ -31,7 +31,7 @@ used = resource.getrusage(resource.RUSAGE_CHILDREN)
 print((time.monotonic() - began) * 1e3, (used.ru_utime + used.ru_stime) * 1e3, used.ru_maxrss * 1024 / 1e6)
 ";
 
-/// What a peer's command has taken.
+/// The measured cost of a peer's command.
 struct Cost {
     millis: f64,
     processor_millis: f64,
